@@ -9,11 +9,13 @@ use serde::Serialize;
 use serde_json::Value;
 
 use remora_access::{Resource, Visibility};
-use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
+use remora_admin_api::{
+    FileProgress, InstanceName, UpstreamCalls, UpstreamInstance, UpstreamTotal,
+};
 use remora_dns::QueryTotals;
 use remora_files::{Progress, Renders};
 use remora_lifecycle::Gate;
-use remora_model::KeyRange;
+use remora_model::{KeyRange, Position};
 use remora_proxy::{Proxy, Traffic};
 use remora_registration::Registration;
 use remora_state::State;
@@ -53,6 +55,10 @@ impl remora_admin::Frontends for Frontends {
         self.upstreams.take_traffic()
     }
 
+    fn calls(&self, has_details: &dyn Fn(&str) -> bool) -> Vec<UpstreamCalls> {
+        self.upstreams.calls(has_details)
+    }
+
     fn dns_totals(&self) -> QueryTotals {
         self.dns.totals()
     }
@@ -77,6 +83,10 @@ impl remora_admin::Frontends for Frontends {
             file.services.retain(|service| is_visible(Resource::Service, service));
         }
         json(files)
+    }
+
+    fn file_progress(&self, now: Position, with_reads: bool) -> Vec<FileProgress> {
+        self.renders.progress(now, with_reads)
     }
 
     fn has_pending_files(&self) -> bool {

@@ -11,6 +11,7 @@ mod deregister;
 mod dev;
 mod drain;
 pub(super) mod etcd;
+mod files;
 mod force_leave;
 mod import;
 mod join_token;
@@ -92,6 +93,8 @@ pub(super) enum Command {
     Lookup(lookup::Args),
     /// Show load, latency, errors and ejections of the upstreams
     Upstreams(upstreams::Args),
+    /// Show which agents have the current version of each rendered file
+    Files(files::Args),
     /// Print the changes of a service, or run a command for each
     #[command(subcommand)]
     Watch(watch::Subject),
@@ -166,6 +169,7 @@ pub(super) fn run(command: Command) -> Result<Exit> {
         Command::Checks(args) => block_on(checks::run(&args)),
         Command::Lookup(args) => block_on(lookup::run(&args)),
         Command::Upstreams(args) => block_on(upstreams::run(&args)),
+        Command::Files(args) => block_on(files::run(&args)),
         Command::Watch(args) => block_on(watch::run(&args)),
         Command::Register(args) => block_on(register::run(&args)),
         Command::Deregister(args) => block_on(deregister::run(&args)),

@@ -1,6 +1,7 @@
 //! What the commands share to talk to their user: input, output, the terminal and signals.
 
 pub(super) mod advice;
+pub(super) mod coverage;
 pub(super) mod input;
 pub(super) mod output;
 pub(super) mod problems;

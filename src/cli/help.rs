@@ -9,7 +9,7 @@ use super::examples::{EXAMPLES, FIRST_STEPS};
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Setup", &["init", "app"]),
     ("Agent", &["dev", "agent", "run", "ready", "reload", "drain", "leave", "check-config"]),
-    ("Monitoring", &["status", "top", "members", "checks", "upstreams", "monitor"]),
+    ("Monitoring", &["status", "top", "members", "checks", "upstreams", "files", "monitor"]),
     ("Service", &["services", "lookup", "watch", "register", "deregister", "maint"]),
     ("Key, lock and template", &["kv", "lock", "elect", "render"]),
     ("Cluster", &["servers", "force-leave", "snapshot", "recover", "kubernetes"]),

@@ -20,10 +20,11 @@ use serde_json::Value;
 
 use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
 use remora_admin_api::{
-    DrainResponse, EjectRequest, InstanceName, UpstreamInstance, UpstreamTotal,
+    DrainResponse, EjectRequest, FileProgress, InstanceName, UpstreamCalls, UpstreamInstance,
+    UpstreamTotal,
 };
 use remora_dns::QueryTotals;
-use remora_model::KeyRange;
+use remora_model::{KeyRange, Position};
 use remora_proxy::Traffic;
 
 use super::cluster::{ApiError, Json, Result, parse};
@@ -48,6 +49,9 @@ pub trait Frontends: Send + Sync {
     fn upstream_totals(&self) -> Vec<UpstreamTotal>;
     /// Returns the service, the listener and the traffic of each upstream since the previous call.
     fn take_upstream_traffic(&self) -> Vec<(String, String, Traffic)>;
+    /// Returns the calls of each upstream, with the instances of the services that `has_details`
+    /// accepts.
+    fn calls(&self, has_details: &dyn Fn(&str) -> bool) -> Vec<UpstreamCalls>;
     /// Returns the DNS queries since the agent's start.
     fn dns_totals(&self) -> QueryTotals;
     /// Takes an instance out of the upstreams of this agent.
@@ -61,6 +65,8 @@ pub trait Frontends: Send + Sync {
         is_visible: &dyn Fn(Resource, &str) -> bool,
         may_read: &dyn Fn(&[KeyRange]) -> bool,
     ) -> Value;
+    /// Returns how far each file has followed the writes, of which the agent has those up to `now`.
+    fn file_progress(&self, now: Position, with_reads: bool) -> Vec<FileProgress>;
     /// Returns whether a file is yet to be rendered, or its reload is yet to finish.
     fn has_pending_files(&self) -> bool;
     /// Renders a file now. Returns false if this agent does not write it.

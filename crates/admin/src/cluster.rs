@@ -58,7 +58,11 @@ fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 15] {
 }
 
 /// Adds a live server to the response of an agent that is none.
-async fn refer_to_server(parts: AdminState, request: Request<Body>, next: Next) -> Response {
+pub(super) async fn refer_to_server(
+    parts: AdminState,
+    request: Request<Body>,
+    next: Next,
+) -> Response {
     let mut response = next.run(request).await;
     if response.status() == StatusCode::MISDIRECTED_REQUEST {
         referral::add(&parts.cluster, &mut response).await;

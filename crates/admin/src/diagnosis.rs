@@ -4,15 +4,16 @@
 mod agent;
 mod clocks;
 mod cluster;
-mod edges;
 mod facts;
 mod nodes;
+mod reports;
 mod services;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod upstreams;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
@@ -20,21 +21,24 @@ use remora_admin_api::{AgentStatus, Level, Problem, Report};
 use remora_text::units::count;
 
 pub use cluster::Quorum;
-pub use edges::find_own;
 pub use facts::{Catalog, FailingInstance, Failure, Service};
+pub use reports::find_own;
 
 /// Maximum number of names in one sentence. The rest are only counted.
 const MAX_NAMES: usize = 3;
 
-/// Returns the problems, causes first: an outage of the cluster, then failed nodes, then the rest
-/// by level.
+/// Returns the problems: an outage of the cluster, and then the rest by level. Within a level, failed
+/// nodes come first, because they may cause the others.
 pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Report {
     let mut outage = cluster::outage(status);
     let mut nodes = nodes::find(status, catalog);
     let mut services = services::find(catalog, &mut nodes);
     let mut others = upstreams::find(status, &mut nodes, &mut services, now);
-    others.extend(agent::find(status, outage.as_mut(), nodes.has_unreachable(), now));
-    for problem in edges::group(catalog) {
+    let mut own = agent::find(status, outage.as_mut(), nodes.has_unreachable(), now);
+    let effects = outage.iter_mut().flat_map(|outage| &mut outage.problem.effects);
+    let reported = reports::group(catalog, own.iter_mut().chain(effects));
+    others.extend(own);
+    for problem in reported {
         others.extend(upstreams::attribute_to_service(problem, &mut nodes, &mut services));
     }
     others.extend(clocks::find(status));
@@ -52,12 +56,16 @@ pub fn diagnose(status: &AgentStatus, catalog: &Catalog, now: SystemTime) -> Rep
         Problem::sort(group);
     }
     problems.extend(others);
+    problems.sort_by_key(|problem| Reverse(problem.level));
 
     let is_complete = status.board.is_some() && !catalog.is_filtered;
     let headline = match (&outage, problems.first()) {
         (Some(outage), _) => outage.headline.clone(),
         (None, Some(first)) => {
-            let lead = node_headline.unwrap_or_else(|| capitalize(&first.title()));
+            let lead = match node_headline {
+                Some((level, sentence)) if level == first.level => sentence,
+                _ => capitalize(&first.title()),
+            };
             format!("{lead}{}", totals(&problems))
         }
         (None, None) if is_complete => "No problems".to_owned(),

@@ -1,24 +1,26 @@
 //! The agent's own endpoints: `/livez`, `/readyz`, `/metrics`, `/status`, and `/admin/`.
 
 mod agent;
+mod agent_access;
 mod authorization;
 mod caller;
 mod cluster;
 mod credentials;
 pub mod diagnosis;
-mod edge_problems;
 mod health;
 mod import;
 mod key_access;
 mod keys;
 mod locks;
 mod probes;
+mod problem_reports;
 mod problems;
 mod request_body;
 mod snapshot;
 mod status;
 mod status_stream;
 mod storage;
+mod survey;
 mod syntax;
 mod traffic;
 pub mod ui;
@@ -51,8 +53,8 @@ use remora_telemetry::{Format, Metrics, prometheus};
 
 pub use agent::Frontends;
 pub use credentials::TokenParam;
-pub use edge_problems::SYNC_META;
 pub use probes::closed_reason;
+pub use problem_reports::SYNC_META;
 
 /// What the HTTP server must know about these endpoints.
 pub const ROUTE_RULES: RouteRules = RouteRules {
@@ -101,7 +103,7 @@ pub fn router(parts: AdminParts) -> Router {
     let cluster = parts.cluster.clone();
     parts.metrics.read_unprefixed(move || storage::readings(&cluster));
     let parts = Arc::new(parts);
-    edge_problems::start(&parts);
+    problem_reports::start(&parts);
     let ready = any(probes::ready).layer(Extension(probes::Started(tokio::time::Instant::now())));
     Router::new()
         .route("/", any(home))
@@ -118,6 +120,7 @@ pub fn router(parts: AdminParts) -> Router {
         .merge(agent::routes(&parts))
         .merge(health::routes(&parts))
         .merge(cluster::routes(&parts))
+        .merge(survey::routes(&parts))
         .route_layer(map_request(reject_forwarded))
         // The routes from here on depend on keys, so edges with policies forward them.
         .route("/status/keys", get(keys::list))

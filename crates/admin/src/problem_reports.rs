@@ -1,4 +1,4 @@
-//! Carries the problems of edges and relays to the servers, whose status and metrics show them.
+//! Carries the problems of every agent to the servers, whose status and metrics show them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use remora_admin_api::{AgentStatus, Kind, Level, Problem};
 use remora_cluster::{Cluster, MAX_REPORT, REPORT_TTL};
 use remora_lifecycle::{DETAIL_HINT, Gate, subject};
-use remora_model::limits;
+use remora_model::{Member, limits};
 use remora_telemetry::{Reading, Value};
 use remora_text::shell::remora_command;
 
@@ -62,7 +62,7 @@ async fn report(parts: Arc<AdminParts>) {
     if parts.is_sync {
         parts.context.readiness_gates.wait(Gate::Synced).await;
     }
-    while parts.cluster.require_server().is_err() {
+    loop {
         let is_due = sent.as_ref() != Some(&report)
             || !report.is_empty() && sent_at.elapsed() >= REPORT_TTL / 4;
         if is_due && parts.cluster.report_problems(report.clone().into()).await {
@@ -90,15 +90,17 @@ fn decode(report: &[u8], may_read_all_keys: bool) -> Option<Vec<Problem>> {
     Some(problems.into_iter().map(|it| it.into_problem(may_read_all_keys)).collect())
 }
 
-/// Returns the reported problems by the name of their agent.
-pub(super) fn read(cluster: &Cluster, may_read_all_keys: bool) -> Vec<(String, Vec<Problem>)> {
+/// Returns the problems that other agents have reported.
+pub(super) fn read(cluster: &Cluster, may_read_all_keys: bool) -> Vec<(Arc<Member>, Vec<Problem>)> {
     let Some((reports, is_complete)) = cluster.reported_problems() else { return Vec::new() };
     let state = cluster.snapshot();
-    let followers = state.members().filter(|it| it.role.follows() && !state.has_left(it));
-    let problems = followers.filter_map(|member| {
+    let problems = state.members().filter(|it| !state.has_left(it)).filter_map(|member| {
         let name = member.name.as_str();
         if let Some(report) = reports.get(&member.id) {
-            return Some((name.to_owned(), decode(report, may_read_all_keys)?));
+            return Some((member.clone(), decode(report, may_read_all_keys)?));
+        }
+        if !member.role.follows() {
+            return None;
         }
         state.node(name)?.def.meta.get(SYNC_META).filter(|_| is_complete)?;
         // `force-leave` refuses a node until its TTL has passed. Of a report, only the summary is shown.
@@ -107,14 +109,15 @@ pub(super) fn read(cluster: &Cluster, may_read_all_keys: bool) -> Vec<(String, V
             "the sync is unreachable, so its instances may be stale. `{revoke}` removes them; \
              repeat it with --undo to let the sync return"
         );
-        Some((name.to_owned(), vec![Problem::new(Level::Warning, Kind::Agent, "kubernetes", text)]))
+        Some((member.clone(), vec![Problem::new(Level::Warning, Kind::Agent, "kubernetes", text)]))
     });
     problems.collect()
 }
 
 fn readings(cluster: &Cluster) -> Vec<Reading> {
-    let levels: Vec<_> =
-        read(cluster, false).iter().map(|(_, all)| all.iter().map(|it| it.level).max()).collect();
+    // Servers are scraped themselves.
+    let followers = read(cluster, false).into_iter().filter(|(member, _)| member.role.follows());
+    let levels: Vec<_> = followers.map(|(_, all)| all.iter().map(|it| it.level).max()).collect();
     let gauges = [
         ("remora_edges_critical", "Edges and relays with a critical problem", Level::Critical),
         ("remora_edges_warning", "Edges and relays with only warnings", Level::Warning),

@@ -8,14 +8,15 @@ use std::time::SystemTime;
 use axum::Extension;
 use axum::response::Response;
 
-use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
+use remora_access::{Resource, Visibility};
 use remora_admin_api::check_title;
 use remora_model::{Folded, Health, NAMESPACE_META};
 use remora_state::{CheckRow, InstanceView, State};
 
+use super::agent_access::AgentAccess;
 use super::credentials::Reader;
 use super::health::{HealthChanges, has_left};
-use super::{AdminState, edge_problems, json, status};
+use super::{AdminState, json, problem_reports, status};
 use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 
 pub async fn show(
@@ -29,19 +30,14 @@ pub async fn show(
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
     let visibility = state.visibility(&caller, &Visibility::default()).unwrap_or_default();
     let mut catalog = read_catalog(&state, &visibility, &changes);
-    if let Ok(rights) = state.authorizer_or_anonymous(&caller)
+    if let Ok(access) = AgentAccess::new(&state, &caller)
         && parts.cluster.require_server().is_ok()
     {
-        // A server's control socket reads all that the server holds.
-        let may_read = |node: &str| {
-            let read = RequiredPermission::Rule(Resource::Agent, node, Level::Read);
-            matches!(caller, Caller::Host(_)) || visibility.node(node) && rights.may(read).is_ok()
-        };
-        let reported = edge_problems::read(&parts.cluster, rights.sees_all(Resource::Key));
-        catalog.reported = reported.into_iter().filter(|it| may_read(&it.0)).collect();
+        let reported = problem_reports::read(&parts.cluster, access.rights.sees_all(Resource::Key));
+        let reported = reported.into_iter().map(|(member, all)| (member.name.to_string(), all));
+        catalog.reported = reported.filter(|(node, _)| access.may_read(node)).collect();
         catalog.shared_services = shared_services(&state, &visibility);
-        catalog.is_filtered |=
-            state.members().any(|it| it.role.follows() && !may_read(it.name.as_str()));
+        catalog.is_filtered |= state.members().any(|it| !access.may_read(it.name.as_str()));
     }
     json(&diagnosis::diagnose(&status, &catalog, SystemTime::now()))
 }

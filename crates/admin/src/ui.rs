@@ -68,6 +68,12 @@ static ASSETS: &[Asset] = &assets! {
     "overview.js" SCRIPT
     "upstream-map.js" SCRIPT
     "upstreams.js" SCRIPT
+    // Traffic and files of all agents
+    "call-map.js" SCRIPT
+    "calls.js" SCRIPT
+    "graph.js" SCRIPT
+    "rollout.js" SCRIPT
+    "survey.js" SCRIPT
     // Services and nodes
     "catalog.css" STYLE
     "services.js" SCRIPT

@@ -1,5 +1,7 @@
 //! `remora upstreams`: the instances behind the agent's upstreams, as the balancer sees them.
 
+mod all;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,8 +15,11 @@ use crate::cli::console::visibility;
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
-    /// Show only the instances of this service
+    /// Show only the instances of this service; with --all, its callers and callees
     service: Option<String>,
+    /// Show the calls of all agents, by caller and callee. This needs a server
+    #[arg(long, conflicts_with_all = ["eject", "readmit"])]
+    all: bool,
     /// Eject this instance of the service: send it no new requests for a while
     #[arg(long, value_name = "ID", requires = "service", conflicts_with = "readmit")]
     eject: Option<String>,
@@ -30,6 +35,9 @@ pub(in crate::cli) struct Args {
 
 pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
+    if args.all {
+        return all::show(&api, args.service.as_deref(), args.common.output).await;
+    }
     let service = args.service.clone().unwrap_or_default();
     if let Some(id) = args.eject.clone() {
         api.eject(&EjectRequest { service, id, node: None, period: args.period.clone() }).await?;

@@ -11,7 +11,7 @@ use remora_text::printable;
 use remora_text::units::{count, human_duration};
 
 use super::advice::AgentFlags;
-use super::terminal::{clip, rows_of};
+use super::terminal::{clip, clip_middle, rows_of};
 use super::verdict::Verdict;
 use crate::cli::Result;
 
@@ -153,7 +153,8 @@ impl Printer<'_> {
         let mut lines = vec![cut(format!("{title}{}", self.age(problem)), MAX_SENTENCE_ROWS)];
         let output = problem.output.lines().filter(|line| !line.trim().is_empty());
         for line in output.take(detail.columns.map_or(usize::MAX, |_| 1)) {
-            lines.push(cut(format!("{INDENT}| {}", printable(line.trim_end())), 1));
+            let line = format!("{INDENT}| {}", printable(line.trim_end()));
+            lines.push(clip_middle(&line, detail.columns.unwrap_or(usize::MAX)));
         }
         for effect in problem.effects.iter().take(detail.max_effects) {
             let mut text = effect.title();

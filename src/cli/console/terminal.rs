@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{Receiver, channel};
 use keys::Decoder;
 
 pub(in crate::cli) use keys::Key;
-pub(in crate::cli) use text::{clip, rows_of, width};
+pub(in crate::cli) use text::{clip, clip_middle, rows_of, width};
 
 /// The size to assume if standard output is not a terminal, or reports none.
 const DEFAULT_SIZE: Size = Size { columns: 80, rows: 24 };

@@ -13,8 +13,10 @@ use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use remora_access::{Resource, Visibility};
-use remora_admin_api::{InstanceName, UpstreamInstance, UpstreamTotal};
-use remora_model::KeyRange;
+use remora_admin_api::{
+    FileProgress, InstanceName, UpstreamCalls, UpstreamInstance, UpstreamTotal,
+};
+use remora_model::{KeyRange, Position};
 
 use super::Frontends;
 use crate::tests::{get, pages_with, solo};
@@ -44,6 +46,14 @@ impl Frontends for Recorder {
     }
 
     fn take_upstream_traffic(&self) -> Vec<(String, String, remora_proxy::Traffic)> {
+        Vec::new()
+    }
+
+    fn calls(&self, _: &dyn Fn(&str) -> bool) -> Vec<UpstreamCalls> {
+        Vec::new()
+    }
+
+    fn file_progress(&self, _: Position, _: bool) -> Vec<FileProgress> {
         Vec::new()
     }
 

@@ -22,7 +22,7 @@ pub struct Catalog {
     pub services: Vec<Service>,
     /// The services that have instances in several Kubernetes namespaces, with those.
     pub shared_services: BTreeMap<String, BTreeSet<String>>,
-    /// What edges and relays report about themselves, by their names.
+    /// What other agents report about themselves, by their names.
     pub reported: BTreeMap<String, Vec<Problem>>,
     /// True if ACLs hide a node, a service or the reports of an agent.
     pub is_filtered: bool,

@@ -17,7 +17,8 @@ pub(super) struct Node {
     pub(super) problem: Problem,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// From good to bad.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NodeState {
     /// A check warns. The node's instances still get traffic.
     Degraded,
@@ -106,14 +107,16 @@ impl Nodes {
         !self.names(NodeState::Unreachable).is_empty()
     }
 
-    /// Returns a sentence about the nodes that are down, if there are any.
-    pub(super) fn headline(&self) -> Option<String> {
-        let states = [(NodeState::Unreachable, "unreachable"), (NodeState::Failed, "failing")];
-        states.into_iter().find_map(|(state, word)| match self.names(state).as_slice() {
-            [] => None,
-            [name] => Some(format!("Node {name} is {word}")),
-            names => Some(format!("Nodes {} are {word}", list_names(names))),
-        })
+    /// Returns a sentence about the nodes that are down, if there are any, with the level of the worst.
+    pub(super) fn headline(&self) -> Option<(Level, String)> {
+        let down = self.0.values().filter(|node| node.state != NodeState::Degraded);
+        let worst = down.max_by_key(|it| (it.problem.worst_level(), it.state))?;
+        let word = if worst.state == NodeState::Unreachable { "unreachable" } else { "failing" };
+        let sentence = match self.names(worst.state).as_slice() {
+            [name] => format!("Node {name} is {word}"),
+            names => format!("Nodes {} are {word}", list_names(names)),
+        };
+        Some((worst.problem.worst_level(), sentence))
     }
 
     /// Returns the problems of the nodes that are down, and those of the degraded nodes.

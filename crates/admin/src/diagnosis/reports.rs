@@ -1,4 +1,4 @@
-//! Problems of edges and relays: what each reports, and how a server groups the reports.
+//! Problems of other agents: what each reports, and how a server groups the reports.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -15,7 +15,7 @@ const MAX_CHARS: usize = 300;
 /// Returns the problems that only this agent knows, worst first.
 pub fn find_own(mut status: AgentStatus) -> Vec<Problem> {
     if let Some(board) = &mut status.board {
-        // A server has better knowledge of these subjects.
+        // Every server has its own knowledge of these subjects.
         board.retain(|entry| {
             let subject = Subject::parse(&entry.subject);
             !matches!(subject, Subject::Link(_) | Subject::Plain(LEADER | MEMBERS | DNS_STALENESS))
@@ -43,19 +43,33 @@ fn sanitize(problem: &Problem) -> Problem {
     Problem::new(problem.level.max(Level::Warning), kind, &name, summary).with_output(output)
 }
 
-/// Returns one problem for each cause, with the agents that have it.
-pub(super) fn group(catalog: &Catalog) -> impl Iterator<Item = Problem> {
+/// Returns what two problems share if they have the same cause.
+fn cause_of(problem: &Problem) -> (Kind, String, Level, String) {
+    // Counts, times and addresses differ between agents with the same problem.
+    let text = problem.summary.replace(|c: char| c.is_ascii_digit(), "");
+    (problem.kind, problem.name.clone(), problem.level, text)
+}
+
+/// Returns one problem for each cause, with the agents that have it. A cause that this agent shares
+/// is added to its own problem instead: all servers notice what is wrong with the cluster.
+pub(super) fn group<'a>(
+    catalog: &Catalog,
+    own: impl Iterator<Item = &'a mut Problem>,
+) -> Vec<Problem> {
     let mut causes = BTreeMap::new();
     for (node, problems) in &catalog.reported {
         for problem in problems.iter().take(limits::EDGE_PROBLEMS).map(sanitize) {
-            // Counts, times and addresses differ between agents with the same problem.
-            let text = problem.summary.replace(|c: char| c.is_ascii_digit(), "");
-            let cause = (problem.kind, problem.name.clone(), problem.level, text);
-            causes.entry(cause).or_insert((problem, Vec::new())).1.push(node.as_str());
+            causes.entry(cause_of(&problem)).or_insert((problem, Vec::new())).1.push(node.as_str());
         }
     }
-    causes.into_values().map(|(problem, nodes)| Problem {
+    for problem in own {
+        if let Some((_, nodes)) = causes.remove(&cause_of(&sanitize(problem))) {
+            problem.summary = format!("{} (also on {})", problem.summary, list_names(&nodes));
+        }
+    }
+    let problems = causes.into_values().map(|(problem, nodes)| Problem {
         summary: format!("on {}: {}", list_names(&nodes), problem.summary),
         ..problem
-    })
+    });
+    problems.collect()
 }

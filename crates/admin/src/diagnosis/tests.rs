@@ -302,3 +302,36 @@ fn a_problem_has_the_advice_of_its_board_entry() {
     let report = run(&status(&[], json!({ "board": board })), &Catalog::default());
     assert_eq!(report.problems[0].advice, "Restart.");
 }
+
+#[test]
+fn the_worst_problem_is_the_headline() {
+    let api = |passing| service("api", passing, &[("n1", Some("refused"))]);
+    let db = || service("db", 0, &[("external", None)]);
+    let failed_file = json!({ "board": [entry("files/a", "failed")] });
+    for (overrides, nodes, services, expected) in [
+        (json!({}), &[][..], vec![api(0)], "Service api: no healthy instance"),
+        (json!({}), &[], vec![api(1)], "Node n3 is unreachable"),
+        (failed_file, &[], vec![], "File a: text"),
+        (json!({}), &["external"], vec![db()], "Node external is failing"),
+    ] {
+        let report = run(&status(&[3], overrides), &catalog(nodes, services));
+        assert!(report.headline.starts_with(expected), "{}", report.headline);
+        assert_eq!(report.problems[0].level, report.verdict, "{expected}");
+    }
+}
+
+#[test]
+fn a_problem_that_this_server_shares_is_listed_once() {
+    let with_board = |board| status(&[], json!({ "board": board }));
+    let (shared, own) = (entry("cluster/settings", "warning"), entry("acl/token", "warning"));
+    let mut catalog = Catalog::default();
+    catalog.reported.insert("n2".to_owned(), find_own(with_board(json!([shared]))));
+    catalog.reported.insert("n3".to_owned(), find_own(with_board(json!([shared, own]))));
+    assert_eq!(
+        outline(&run(&with_board(json!([shared])), &catalog)),
+        [
+            "warning agent cluster/settings: text (also on n2 and n3) []",
+            "warning agent acl/token: on n3: text []",
+        ]
+    );
+}

@@ -74,7 +74,7 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
                     &mut rendering.outcome
             {
                 // The state attributes a denial to an agent's policies, but here it is the caller's.
-                *what = format!("permission denied: the token may not read {keys}");
+                *what = format!("permission denied: the token may not read {}", keys.description);
             } else if let Some(warning) = warn_of_spellings(&rendering.reads, &results) {
                 note!("remora: {name}: {warning}");
             }

@@ -31,6 +31,20 @@ pub(in crate::cli) fn clip(text: &str, columns: usize) -> String {
     text.chars().take_while(fits).chain(mark.chars()).collect()
 }
 
+/// Like [`clip`], but cuts out the middle. An error usually ends with its cause.
+pub(in crate::cli) fn clip_middle(text: &str, columns: usize) -> String {
+    if width(text) <= columns {
+        return text.to_owned();
+    }
+    let mut used = 0;
+    let tail = text.char_indices().rev().take_while(|(_, character)| {
+        used += char_width(*character);
+        used <= columns / 2
+    });
+    let tail = &text[tail.last().map_or(text.len(), |(at, _)| at)..];
+    clip(text, columns - width(tail)) + tail
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -39,5 +53,13 @@ mod tests {
     fn a_wide_character_takes_two_columns() {
         let clipped = [8, 7, 6, 3, 0].map(|columns| clip("日本語ab", columns));
         assert_eq!(clipped, ["日本語ab", "日本...", "日...", "日", ""]);
+    }
+
+    #[test]
+    fn the_end_of_an_error_is_kept() {
+        let error = "Get http://127.0.0.1:8000/healthz: dial tcp: connection refused";
+        assert_eq!(clip_middle(error, 40), "Get http://127.0....: connection refused");
+        assert_eq!(clip_middle(error, 80), error);
+        assert_eq!(clip_middle("日本語", 1), "");
     }
 }

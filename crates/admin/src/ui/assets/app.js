@@ -2,6 +2,7 @@
 
 import { access } from "./access.js";
 import { connection, follow, hasToken, status } from "./api.js";
+import { callsPage, trafficPage } from "./calls.js";
 import { diagnose } from "./diagnosis.js";
 import { action } from "./dialog.js";
 import { draw, h, onDraw, patch, svg } from "./dom.js";
@@ -15,6 +16,7 @@ import { node } from "./node.js";
 import { nodes } from "./nodes.js";
 import { overview } from "./overview.js";
 import { caller } from "./permissions.js";
+import { rolloutPage } from "./rollout.js";
 import { href, route } from "./route.js";
 import { service } from "./service.js";
 import { services } from "./services.js";
@@ -30,8 +32,10 @@ const GROUPS = {
   Cluster: [
     ["", "Overview", overview, "M1 8h3l2-5 4 10 2-5h3"],
     ["services", "Services", services, "M8 1.5l6 3v7l-6 3-6-3v-7zM2 4.5l6 3 6-3M8 7.5v7"],
+    ["traffic", "Traffic", trafficPage, "M1 6.5h3v3H1zM12 2h3v3h-3zM12 11h3v3h-3zM4 8c5 0 3-4.5 8-4.5M4 8c5 0 3 4.5 8 4.5"],
     ["nodes", "Nodes", nodes, "M2 2h12v5H2zM2 9h12v5H2zM4.5 4.5h1M4.5 11.5h1"],
     ["keys", "Keys", keys, "M2 11a3 3 0 1 0 6 0 3 3 0 1 0-6 0M7 9l7-7M11.5 4.5l2 2"],
+    ["rollout", "Rollout", rolloutPage, "M5 1.5h8.5v10H5zM2.5 4.5v10H11M7 6.5l1.5 1.5 3-3"],
     ["locks", "Locks", locks, "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2"],
     ["access", "Access", access, "M8 1.5l5.5 2V8c0 3-2.5 5.5-5.5 6.5C5 13.5 2.5 11 2.5 8V3.5z"],
   ],
@@ -44,6 +48,7 @@ const GROUPS = {
 const TABS = Object.values(GROUPS).flat();
 const PAGES = new Map(TABS.map(([path, title, view]) => [path, { tab: path, title, view }]))
   .set("service", { tab: "services", title: "Service", view: service })
+  .set("calls", { tab: "traffic", title: "Calls", view: callsPage })
   .set("node", { tab: "nodes", title: "Node", view: node });
 const NOT_FOUND = {
   tab: null,

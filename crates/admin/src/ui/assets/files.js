@@ -106,7 +106,10 @@ export function files() {
   const disabled = denied("agent", status.node);
   const header = pageHeader({
     title: "Files",
-    lead: `What ${status.node} writes from keys and services.`,
+    lead: [
+      `What ${status.node} writes from keys and services. `,
+      status.role === "server" && [link(href("rollout"), "Rollout"), " has the files of all agents."],
+    ],
     actions: action("Reload config", reloadDialog, { disabled }),
   });
   if (!status.board) return [header, card({}, empty(denied("agent", status.node, "read")))];

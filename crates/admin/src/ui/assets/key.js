@@ -11,6 +11,7 @@ import { history, valueDiff } from "./key-history.js";
 import { cannotWrite, folderUrl, readRow, watchKeys } from "./key-store.js";
 import { describeText, formatJson, fromEditable, toEditable } from "./key-text.js";
 import { download } from "./key-transfer.js";
+import { filesOfKey } from "./rollout.js";
 import { href, setParams } from "./route.js";
 import {
   badge, banner, button, card, empty, facts, link, loaded, mono, muted, output, padded, pageHeader,
@@ -169,5 +170,6 @@ export function keyPage(key, params) {
     listed && metadata(listed),
     loaded(entry, () => loaded(value, body)),
     value.data && history(value.data, listing, params),
+    listing && filesOfKey(key),
   ];
 }

@@ -168,7 +168,7 @@ function problems({ problems: items, complete, omitted }) {
 
 function change({ at, node, service, id, from, to, output: text }) {
   const subject = service ? link(href("service", service), service) : link(href("node", node), node);
-  const event = !from ? "registered" : !to ? "deregistered" : `was ${from === "maintenance" ? "in " : ""}${from}`;
+  const event = !from ? "registered" : !to ? "deregistered" : `changed from ${from} to ${to}`;
   return h("li", null,
     h("div", { class: "entry" },
       to ? badge(to) : badge("neutral", "removed"),

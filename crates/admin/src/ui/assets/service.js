@@ -1,6 +1,7 @@
 // One service: its instances, and how clients find them.
 
 import { live, status } from "./api.js";
+import { callersAndCallees } from "./calls.js";
 import { catalog, statusTotals, tick, urlSelection } from "./catalog.js";
 import { h } from "./dom.js";
 import { list } from "./format.js";
@@ -52,6 +53,7 @@ export function service({ subject: name, params }) {
       lead: entry.data?.rows.some(({ source }) => source === "system") && BUILT_IN,
     }),
     card({ key: "instances" }, loaded(entry, () => instanceTable(entry, "node"))),
+    callersAndCallees(name),
     entry.data?.total > 0 && discovery(name),
   ];
 }

@@ -194,7 +194,10 @@ function listPage(all, history) {
   return [
     pageHeader({
       title: "Upstreams",
-      lead: `The load balancers of ${status.node}. Figures are of the last minute.`,
+      lead: [
+        `The load balancers of ${status.node}. Figures are of the last minute. `,
+        status.role === "server" && [link(href("traffic"), "Traffic"), " has those of all agents."],
+      ],
     }),
     history?.complete === false && banner("neutral", "The history is full, so some sparklines are missing."),
     card({ key: "upstreams" }, upstreamTable(all, history)),
