@@ -42,6 +42,7 @@ NAMES = [
     "watches",
     "edges",
     "views",
+    "surveys",
     "files",
     "datacenters",
 ]

@@ -26,13 +26,21 @@ from harness.wait import exit_on_failure, wait_until
 from pages import visit
 
 SERVERS = ["s1", "s2", "s3"]
-PORTS = {"api": 8080, "checkout": 8081, "search": 8082, "payments": 8083, "postgres": 8084, "mail": 8085}
+PORTS = {"api": 8080, "checkout": 8081, "search": 8082, "payments": 8083, "postgres": 8084, "mail": 8085,
+         "web": 8086}
 APPS = {
     "app-1": ["api", "checkout", "postgres"],
     "app-2": ["api", "checkout", "search", "mail"],
     "app-3": ["api", "search", "payments"],
 }
 UPSTREAMS = {"api": 9000, "checkout": 9001, "search": 9002, "payments": 9003}
+#: The services that the edges call. Each of these edges has one app, so the map names it as the caller.
+CALLERS = {
+    "web-1": ("web", ["api", "checkout", "search"]),
+    "web-2": ("web", ["api", "checkout", "search"]),
+    "checkout-1": ("checkout", ["payments", "postgres", "mail"]),
+    "api-1": ("api", ["postgres", "search"]),
+}
 DNS_PORT = 8600
 DNS_QUERY = b"\0\0\0\0\0\1\0\0\0\0\0\0\3api\7service\6remora\0\0\1\0\1"
 KEYS = {
@@ -43,9 +51,10 @@ KEYS = {
     "features/new-cart": "true",
 }
 DOCS = {"overview": ("", False), "services": ("services", False), "upstreams": ("upstreams", True),
-        "keys": ("keys/config%2Fapi%2Fsettings.json", False)}
+        "keys": ("keys/config%2Fapi%2Fsettings.json", False), "traffic": ("traffic", False)}
 PAGES = ["", "services", "service/api", "nodes", "node/app-3", "node/s2", "upstreams", "keys/config%2Fapi%2F",
-         "keys/config%2Fapi%2Fsettings.json", "locks", "access", "files", "log"]
+         "keys/config%2Fapi%2Fsettings.json", "locks", "access", "files", "log", "traffic", "traffic/checkout",
+         "calls?caller=web&callee=api", "rollout"]
 #: Seconds of traffic before and after the failure, which fill the charts.
 HEALTHY, DEGRADED = 170, 65
 
@@ -96,6 +105,19 @@ def send_traffic(ip: str, port: int, path: str, rate: float) -> None:
         time.sleep(random.expovariate(rate * (1.2 + math.sin(now / 20 + port) / 2)))
 
 
+def start_caller(agents: Fleet, number: int, name: str) -> None:
+    ip: str = agents.ip(number)
+    app, callees = CALLERS[name]
+    start_apps(ip, [app])
+    ports = range(9000, 9000 + len(callees))
+    upstreams = [{"service": one, "listen": f"{ip}:{port}", "protocol": "http"} for one, port in zip(callees, ports)]
+    template = {"contents": "{{ key('config/api/settings.json') }}", "destination": f"{agents.dir}/{name}/settings.json"}
+    config = {"role": "edge", "services": [service(ip, app)], "upstreams": upstreams, "templates": [template]}
+    start_agent(agents, number, name, config)
+    for rank, port in enumerate(ports, 1):
+        threading.Thread(target=send_traffic, args=(ip, port, "/", 6 / rank), daemon=True).start()
+
+
 def start_cluster(agents: Fleet) -> str:
     """Returns the address of the agent whose web UI is shown."""
     ip: str = agents.ip(0)
@@ -112,6 +134,8 @@ def start_cluster(agents: Fleet) -> str:
         apps = start_apps(agents.ip(number), names)
         services = [service(agents.ip(number), one) for one in names]
         agent = start_agent(agents, number, name, {"role": "edge", "services": services})
+    for number, name in enumerate(CALLERS, 20):
+        start_caller(agents, number, name)
     targets = [(port, "/", 16 / rank) for rank, port in enumerate(UPSTREAMS.values(), 1)]
     for target in [*targets, (8500, "/v1/health/service/api", 8), (DNS_PORT, "", 40)]:
         threading.Thread(target=send_traffic, args=(ip, *target), daemon=True).start()

@@ -48,6 +48,8 @@ def start(cluster, role, edge_rules=None):
         "upstreams": [{"service": "web", "listen": "127.0.0.1:9000"}],
         "templates": [template],
     }
+    if role == "server":
+        config["upstreams"].append({"service": MARKER, "listen": "127.0.0.1:9001"})
     cluster.add_servers(1, config if role == "server" else None)
     (server,) = cluster.start_servers()
     if role == "server":
@@ -94,7 +96,7 @@ def has_marker(text):
     return MARKER in text or any(MARKER.encode() in base64.b64decode(f"{it}==") for it in fields)
 
 
-def list_row_requests(agent, session):
+def list_row_requests(agent, session, rows):
     """Returns the requests for rows, once each shows the marker to the management token."""
 
     def shows_marker(request):
@@ -105,7 +107,7 @@ def list_row_requests(agent, session):
 
     requests = [
         (method, path.format(agent=agent.name, session=session), body)
-        for method, path, body in map(expand, routes.ROWS)
+        for method, path, body in map(expand, rows)
     ]
     for request in requests:
         wait_until(f"{request} shows the marker", partial(shows_marker, request))
@@ -145,10 +147,15 @@ def records_changes(server, agent):
 def check_rows(role):
     with Cluster(acl=True) as cluster:
         server, agent = start(cluster, role)
-        cluster.add_edge("covert-agent", role="relay").start().wait_ready()
+        hidden = {
+            "upstreams": [{"service": "web", "listen": "127.0.0.1:9002"}],
+            "templates": [{"contents": "{{ key_or('app/key', '') }}", "destination": MARKER}],
+        }
+        cluster.add_edge("covert-agent", hidden, role="relay").start().wait_ready()
         wait_until("changes are recorded", partial(records_changes, server, agent))
         server.must("PUT", "/v1/catalog/deregister", {"Node": "early"})
-        requests = list_row_requests(agent, plant(server, agent))
+        rows = routes.ROWS + (routes.SERVER_ROWS if role == "server" else [])
+        requests = list_row_requests(agent, plant(server, agent), rows)
         others = routes.list_paths("GET") & set(routes.WITHOUT_ROWS.split())
         keys = grant("read", 'key_prefix "app/"') + grant("deny", 'key_prefix "app/private"')
         web = grant("read", 'agent_prefix ""', 'service_prefix "web"') + keys

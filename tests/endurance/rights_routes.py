@@ -83,6 +83,16 @@ ROWS = [
     gateway("election/leader", name=encode("app/private")),
 ]
 
+# Likewise, but only at a server. `rights.check_rows` adds an agent whose upstreams and files have the word.
+SERVER_ROWS = [
+    "/status/cluster/traffic",
+    "/status/cluster/traffic?service=covert",
+    "/status/cluster/calls?caller=covert-agent&callee=web",
+    "/status/cluster/calls?caller=db,%20web&callee=web",
+    "/status/cluster/files",
+    "/status/cluster/files?key=app/key",
+]
+
 # These wait for a change, if they get the index of their previous response.
 BLOCKING = [
     "/v1/kv/app/key",
@@ -173,7 +183,7 @@ def list_paths(method=None):
 def list_unclassified():
     routes = list_paths()
     classified = {*WITHOUT_ROWS.split(), *METRICS}
-    for request in ROWS + BLOCKING + STREAMS + WAITERS + BACKUPS:
+    for request in ROWS + SERVER_ROWS + BLOCKING + STREAMS + WAITERS + BACKUPS:
         path = expand(request)[1]
         classified.add(max((route for route in routes if path.startswith(route)), key=len))
     return sorted(routes - classified)

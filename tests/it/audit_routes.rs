@@ -20,7 +20,7 @@ use crate::edge_routes::requests::{self, Outcome, Sample};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";
-const ADMIN: [(&str, &str); 32] = [
+const ADMIN: [(&str, &str); 35] = [
     ("GET", "/"),
     ("GET", "/ui/"),
     ("GET", "/livez"),
@@ -32,6 +32,9 @@ const ADMIN: [(&str, &str); 32] = [
     ("GET", "/status/files"),
     ("GET", "/status/checks"),
     ("GET", "/status/traffic"),
+    ("GET", "/status/cluster/traffic"),
+    ("GET", "/status/cluster/calls?caller=a&callee=b"),
+    ("GET", "/status/cluster/files"),
     ("GET", "/status/dns/web"),
     ("POST", "/admin/agent/drain"),
     ("POST", "/admin/agent/eject"),

@@ -24,7 +24,7 @@ pub struct RestrictedCluster {
 }
 
 /// Creates a token with a policy of the same name.
-fn create_token(manager: &Client, name: &str, rules: &str) -> String {
+pub fn create_token(manager: &Client, name: &str, rules: &str) -> String {
     let policy = json!({ "Name": name, "Rules": rules }).to_string();
     assert_eq!(manager.put("/v1/acl/policy", policy).unwrap().status, 200);
     let token = json!({ "Policies": [{ "Name": name }] }).to_string();

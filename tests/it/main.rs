@@ -15,6 +15,7 @@ mod checkout;
 mod child_processes;
 mod clients;
 mod closed;
+mod cluster_view;
 mod commands;
 mod consul_commands;
 mod consul_snapshots;

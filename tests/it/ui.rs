@@ -2,6 +2,7 @@
 
 mod access;
 mod catalog;
+mod cluster_view;
 mod keys;
 mod traffic;
 

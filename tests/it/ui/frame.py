@@ -158,7 +158,7 @@ def access(browser, address):
 
     press(browser, "Continue without a token")
     for page in ["access", "", "services", "service/web", "nodes", "node/access", "keys", "keys/config%2Fcolor",
-                 "locks", "upstreams", "files", "log"]:
+                 "locks", "upstreams", "files", "log", "traffic", "rollout"]:
         visit(browser, address, page)
         browser.until("/not permitted/i.test(document.querySelector('main').innerText)")
 

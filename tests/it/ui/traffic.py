@@ -176,6 +176,7 @@ def problems_and_changes(browser, address):
     changes = eventually(lambda: len(found := get(address, "/status/changes")) >= 33 and found)
     press(browser, f"Show all {len(changes)}")
     browser.until(f"document.querySelectorAll('.changes li').length === {len(changes)}")
+    assert "changed from passing to critical" in text(browser, ".changes")
     press(browser, "Show fewer")
     browser.until("document.querySelectorAll('.changes li').length === 8")
     assert not (violations := accessibility_violations(browser)), violations

@@ -1,0 +1,226 @@
+//! The traffic, the files and the problems of all agents, as any server shows them.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use remora_testkit::{
+    Agent, AgentSpec, App, Client, Cluster, eventually, fails, run_ok, tokens, wait_until,
+};
+
+use crate::edge_policies::RestrictedCluster;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The reload fails for the color `bad`, and blocks while the file `hold` exists.
+const TEMPLATE: &str = r#"templates:
+  - contents: "{{ key('web/color') }}"
+    destination: DIR/color
+    reload: [sh, -c, "while test -e DIR/hold; do sleep 0.05; done; ! grep bad DIR/color && cp DIR/color DIR/loaded"]"#;
+
+fn with_template(spec: AgentSpec, dir: &tempfile::TempDir) -> AgentSpec {
+    spec.with(&TEMPLATE.replace("DIR", dir.path().to_str().unwrap()))
+}
+
+fn loaded(dir: &tempfile::TempDir) -> String {
+    fs::read_to_string(dir.path().join("loaded")).unwrap_or_default()
+}
+
+/// Returns both outputs of a command, and its exit code on the last line.
+fn output(agent: &Agent, command: &str) -> String {
+    run_ok(agent, &format!("{command} 2>&1; echo \"exit $?\""))
+}
+
+fn assert_has(text: &str, parts: &[&str]) {
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in parts {
+        assert!(words.contains(part), "no {part:?} in:\n{text}");
+    }
+}
+
+/// Starts a relay, and returns the spec of an edge that will replicate from it.
+fn start_relay(join: Vec<String>) -> (Agent, AgentSpec) {
+    let spec = AgentSpec { token: tokens().relay.clone(), ..AgentSpec::edge("relay", join) };
+    let relay = Agent::start(spec);
+    let edge = AgentSpec::edge("far", vec![relay.spec.loopback.peer()]);
+    (relay, edge)
+}
+
+fn get_complete(server: &Client, path: &str, agents: u64) -> Value {
+    eventually("all agents answer", TIMEOUT, || {
+        let page = server.get(path)?.json();
+        if page["agents"]["reported"] == agents { Ok(page) } else { Err(page.to_string()) }
+    })
+}
+
+#[test]
+fn every_server_adds_up_the_calls_of_all_agents_without_writing_to_the_log() {
+    let cluster = Cluster::of(3);
+    let caller = |spec: AgentSpec| {
+        let ip = spec.loopback.0;
+        Agent::start(spec.with(&format!(
+            "services: [{{ name: shop, port: 1 }}]\n\
+             upstreams:\n\
+             - {{ service: api, listen: \"{ip}:9000\", protocol: http }}\n\
+             - {{ service: absent, listen: \"{ip}:9001\", protocol: http }}"
+        )))
+    };
+    let backend = AgentSpec::edge("backend", cluster.peers());
+    let _app = App::start("api", backend.loopback.0, 8080);
+    let service =
+        format!("services: [{{ name: api, address: {}, port: 8080 }}]", backend.loopback.0);
+    let _backend = Agent::start(backend.with(&service));
+    let near = caller(AgentSpec::edge("near", cluster.peers()));
+    let (relay, far) = start_relay(cluster.peers());
+    let far = caller(far);
+    wait_until("an edge is behind the relay", || {
+        far.client().get("/status").unwrap().json()["upstream"] == relay.spec.loopback.peer()
+    });
+    for agent in [&near, &far] {
+        let call = |port| Client::new(&format!("{}:{port}", agent.spec.loopback.0)).get("/who");
+        assert!((0..5).all(|_| call(9000).unwrap().status == 200));
+        assert_eq!(call(9001).unwrap().status, 503);
+    }
+
+    let index = || cluster.servers[0].client().get("/status").unwrap().json()["index"].clone();
+    let before = index();
+    for server in &cluster.servers {
+        let traffic = get_complete(&server.client(), "/status/cluster/traffic", 7);
+        let fields = ["caller", "callee", "hosts", "requests", "errors", "level"];
+        let rows = traffic["calls"].as_array().unwrap().iter();
+        assert_eq!(
+            json!(Vec::from_iter(rows.map(|row| fields.map(|field| &row[field])))),
+            json!([["shop", "absent", 2, 2, 2, "critical"], ["shop", "api", 2, 10, 0, "passing"]])
+        );
+        assert!(traffic["calls"][1]["p99_ms"].is_f64(), "{traffic}");
+    }
+    let server = &cluster.servers[0];
+    let details = get_complete(&server.client(), "/status/cluster/calls?caller=shop&callee=api", 7);
+    assert_eq!([&details["hosts"][0]["requests"], &details["hosts"][1]["requests"]], [5, 5]);
+    let instance = &details["instances"][0];
+    assert_eq!((&instance["node"], &instance["requests"]), (&json!("backend"), &json!(10)));
+    assert_eq!(index(), before);
+
+    let table = run_ok(server, "remora upstreams --all");
+    assert_has(
+        &table,
+        &["shop absent 2", "100.0% - - critical: no instance on 2 of 2", "shop api 2"],
+    );
+    assert!(!run_ok(server, "remora upstreams --all api").contains("absent"));
+    assert_has(&fails(&near, "remora upstreams --all").1, &["this command needs a server"]);
+}
+
+#[test]
+fn a_wait_ends_when_every_agent_has_reloaded_and_not_before() {
+    let cluster = Cluster::of(3);
+    let server = &cluster.servers[1];
+    run_ok(server, "remora kv put web/color blue");
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut near = Agent::start(with_template(AgentSpec::edge("near", cluster.peers()), &dirs[0]));
+    let (_relay, far) = start_relay(cluster.peers());
+    let far = Agent::start(with_template(far, &dirs[1]));
+
+    for color in ["green", "red"] {
+        run_ok(server, &format!("remora kv put web/color {color} && remora files --wait 60s"));
+        assert_eq!(dirs.each_ref().map(loaded), [color; 2]);
+    }
+
+    let hold = dirs[1].path().join("hold");
+    fs::write(&hold, "").unwrap();
+    run_ok(server, "remora kv put web/color grey");
+    wait_until("one agent is pending", || {
+        run_ok(server, "remora files").contains("waiting for its reload")
+            && loaded(&dirs[0]) == "grey"
+    });
+    let held = output(server, "remora files --wait 4s");
+    assert_has(&held, &["waiting: ", "far pending waiting for its reload", "timed out", "exit 1"]);
+    fs::remove_file(&hold).unwrap();
+
+    let failed = output(server, "remora kv put web/color bad && remora files --wait 60s");
+    assert_has(&failed, &["failed reload failed: ", "exit 1"]);
+    assert!(!failed.contains("timed out"), "{failed}");
+    run_ok(server, "remora kv put web/color blue && remora files --wait 60s --key web/color");
+    assert_eq!(dirs.each_ref().map(loaded), ["blue"; 2]);
+    let mistyped = output(server, "remora files --wait 60s --key web/colour");
+    assert_has(&mistyped, &["no agent has a file that matches", "exit 1"]);
+
+    // It counts as alive at first, and later as unreachable. Neither is done.
+    far.pause();
+    assert_has(&output(server, "remora files --wait 1s"), &["far ", "timed out", "exit 1"]);
+    wait_until("it is unreachable", || output(server, "remora files").contains("unreachable"));
+    assert_has(&output(server, "remora files --wait 1s"), &["far is unreachable", "exit 1"]);
+    far.resume();
+    near.stop();
+    assert_has(&run_ok(server, "remora files --wait 60s"), &["near stopped"]);
+}
+
+#[test]
+fn an_edge_with_policies_confirms_writes_that_it_never_receives() {
+    let dir = tempfile::tempdir().unwrap();
+    let agents =
+        RestrictedCluster::start_with(
+            |spec| {
+                if spec.server { spec } else { with_template(spec, &dir) }
+            },
+        );
+    let run = |token: &str, script: &str| {
+        output(&agents.server, &format!("export REMORA_TOKEN={token}; {script}"))
+    };
+    let changed = run(&agents.manager, "remora kv put web/color red && remora files --wait 60s");
+    assert_has(&changed, &["exit 0"]);
+    assert_eq!(loaded(&dir), "red");
+    // The long poll of its keys would report the revision only after 10 s, so never for a key that
+    // changes before each survey.
+    let mut number = 0;
+    let confirmed = (0..5).filter(|_| {
+        number += 1;
+        agents.manager().put("/v1/kv/db/password", number.to_string()).unwrap();
+        agents.manager().get("/status/cluster/files").unwrap().json()["total"]["current"] == 1
+    });
+    assert!(confirmed.count() > 1);
+
+    let manager = agents.manager();
+    let token_for =
+        |name: &str, rules: &str| crate::edge_policies::create_token(&manager, name, rules);
+    let read = |subject: &str| format!("{subject} {{ policy = \"read\" }}\n");
+    let observer = read("agent_prefix \"\"") + &read("node_prefix \"\"");
+    let partial = token_for("partial", &(read("agent \"server\"") + &read("node_prefix \"\"")));
+    let hidden = run(&partial, "remora files --wait 60s");
+    assert_has(&hidden, &["ACLs hide some agents", "exit 1"]);
+    assert!(!hidden.contains("color"), "{hidden}");
+    assert_has(&run(&agents.app, "remora files"), &["Permission denied", "exit 1"]);
+    // Whoever may not read a file's keys cannot learn which they are.
+    let other = token_for("other", &(observer + &read("key_prefix \"db/\"")));
+    let of_key = |token: &str, key: &str| {
+        get_complete(&manager.with_token(token), &format!("/status/cluster/files?key={key}"), 2)
+    };
+    assert_eq!(of_key(&agents.manager, "web/color")["files"][0]["uses_key"], true);
+    assert_eq!(of_key(&agents.manager, "db/password")["files"], json!([]));
+    assert_eq!(of_key(&other, "db/password")["files"][0]["uses_key"], false);
+    let denied = manager.with_token(&other).get("/status/cluster/files?key=web/color").unwrap();
+    assert_eq!(denied.status, 403);
+}
+
+#[test]
+fn a_server_shows_the_problem_of_another_server_until_it_is_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ratio");
+    let template = format!(
+        "templates: [{{ contents: \"{{{{ 1 // (key_or('n', '1') | int) }}}}\", destination: {} }}]",
+        file.display()
+    );
+    let cluster =
+        Cluster::with(3, |index, spec| if index == 2 { spec.with(&template) } else { spec });
+    let (first, name) = (&cluster.servers[0], &cluster.servers[2].spec.name);
+    let await_status = |parts: &[&str]| {
+        eventually("the status", TIMEOUT, || {
+            let page = output(first, "remora status --check");
+            if parts.iter().all(|part| page.contains(part)) { Ok(()) } else { Err(page) }
+        });
+    };
+    await_status(&["PASSING", "exit 0"]);
+    run_ok(first, "remora kv put n 0");
+    await_status(&[&format!("CRITICAL  File {}: on {name}: ", file.display()), "exit 2"]);
+    run_ok(first, "remora kv put n 1");
+    await_status(&["PASSING", "exit 0"]);
+}
