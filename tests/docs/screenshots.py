@@ -10,6 +10,7 @@ import json
 import math
 import os
 import random
+import re
 import signal
 import socket
 import sys
@@ -52,6 +53,8 @@ KEYS = {
 }
 DOCS = {"overview": ("", False), "services": ("services", False), "upstreams": ("upstreams", True),
         "keys": ("keys/config%2Fapi%2Fsettings.json", False), "traffic": ("traffic", False)}
+#: The table of calls is long, and the manual needs only its first rows.
+MAX_HEIGHTS = {"traffic": 765}
 PAGES = ["", "services", "service/api", "nodes", "node/app-3", "node/s2", "upstreams", "keys/config%2Fapi%2F",
          "keys/config%2Fapi%2Fsettings.json", "locks", "access", "files", "log", "traffic", "traffic/checkout",
          "calls?caller=web&callee=api", "rollout"]
@@ -153,7 +156,7 @@ def main() -> None:
     need("/usr/share/fonts/opentype/inter", "fonts-inter")
     if len(sys.argv) > 1:
         directory = sys.argv[1]
-        shots = [(f"{page.replace('%2F', '-').replace('/', '-') or 'overview'}-{width}{'-dark' * dark}",
+        shots = [(f"{re.sub(r'%2F|[^a-z0-9.]', '-', page) or 'overview'}-{width}{'-dark' * dark}",
                   page, width, dark) for page in PAGES for width in (1280, 360) for dark in (False, True)]
     else:
         directory = f"{ROOT}/docs/images"
@@ -167,7 +170,7 @@ def main() -> None:
                 browser.resize(width, 560)
                 browser.theme(dark)
                 visit(browser, address, page)
-                browser.picture(f"{directory}/{name}.png")
+                browser.picture(f"{directory}/{name}.png", MAX_HEIGHTS.get(name))
 
 
 if __name__ == "__main__":

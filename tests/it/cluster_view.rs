@@ -151,7 +151,9 @@ fn a_wait_ends_when_every_agent_has_reloaded_and_not_before() {
     assert_has(&output(server, "remora files --wait 1s"), &["far is unreachable", "exit 1"]);
     far.resume();
     near.stop();
-    assert_has(&run_ok(server, "remora files --wait 60s"), &["near stopped"]);
+    assert_has(&run_ok(server, "remora files --wait 60s --ignore-stopped"), &["near stopped"]);
+    assert_has(&output(server, "remora files --wait 1s"), &["near is stopped", "exit 1"]);
+    run_ok(server, "remora force-leave --prune near && remora files --wait 60s");
 }
 
 #[test]
@@ -199,6 +201,10 @@ fn an_edge_with_policies_confirms_writes_that_it_never_receives() {
     assert_eq!(of_key(&other, "db/password")["files"][0]["uses_key"], false);
     let denied = manager.with_token(&other).get("/status/cluster/files?key=web/color").unwrap();
     assert_eq!(denied.status, 403);
+    // A cause may name a service.
+    let failed = run(&agents.manager, "remora kv put web/color bad && remora files --wait 60s");
+    assert_has(&failed, &["failed reload failed"]);
+    assert_has(&run(&other, "remora files"), &["failed the cause needs service:read"]);
 }
 
 #[test]

@@ -23,6 +23,13 @@ pub struct Coverage {
     pub refresh_ms: u64,
 }
 
+impl Coverage {
+    /// Returns the number of agents that have not answered.
+    pub fn unknown(&self) -> usize {
+        self.unreachable + self.not_reported + self.stopped
+    }
+}
+
 /// An agent that has not answered, or does not have the current version of a file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct AgentEntry {
@@ -38,9 +45,9 @@ pub enum AgentState {
     Failed,
     Unreachable,
     NotReported,
-    Pending,
     /// The agent has shut down cleanly, and has not returned.
     Stopped,
+    Pending,
 }
 
 impl AgentState {

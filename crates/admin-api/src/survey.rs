@@ -62,6 +62,8 @@ pub struct FileProgress {
     /// Only if the server has asked for them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reads: Vec<KeyRead>,
+    /// `reads` is complete for the writes up to this position. A later one can add to it.
+    pub reads_at: Position,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

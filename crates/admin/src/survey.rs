@@ -91,6 +91,17 @@ async fn admit(parts: &AdminParts, reader: &Reader) -> Result<Caller> {
     Ok(caller)
 }
 
+/// Builds a response with the rights that the caller has after the survey.
+async fn respond<T: Serialize>(
+    parts: &AdminParts,
+    caller: &Caller,
+    build: impl FnOnce(&Audience<'_>) -> T,
+) -> Result<Response> {
+    let unreachable = parts.cluster.silent().await;
+    let state = parts.cluster.snapshot();
+    Ok(json(&build(&Audience::new(&state, caller, &unreachable)?)))
+}
+
 #[derive(Deserialize)]
 struct TrafficParams {
     service: Option<String>,
@@ -105,11 +116,9 @@ async fn show_traffic(
 ) -> Result<Response> {
     let caller = admit(&parts, &reader).await?;
     let results = scheduler.ask(&parts, Question::Traffic, params.stale.is_some()).await?;
-    let unreachable = parts.cluster.silent().await;
-    let state = parts.cluster.snapshot();
-    let audience = Audience::new(&state, &caller, &unreachable)?;
     let service = params.service.map(|name| name.to_lowercase());
-    Ok(json(&traffic::summarize(&audience, &results, service.as_deref())))
+    respond(&parts, &caller, |audience| traffic::summarize(audience, &results, service.as_deref()))
+        .await
 }
 
 #[derive(Deserialize)]
@@ -128,10 +137,10 @@ async fn show_calls(
     let caller = admit(&parts, &reader).await?;
     let question = Question::Instances(digest_of_service(traffic::service_of(&params.callee)));
     let results = scheduler.ask(&parts, question, params.stale.is_some()).await?;
-    let unreachable = parts.cluster.silent().await;
-    let state = parts.cluster.snapshot();
-    let audience = Audience::new(&state, &caller, &unreachable)?;
-    Ok(json(&traffic::itemize(&audience, &results, &params.caller, &params.callee)))
+    respond(&parts, &caller, |audience| {
+        traffic::itemize(audience, &results, &params.caller, &params.callee)
+    })
+    .await
 }
 
 #[derive(Deserialize)]
@@ -161,10 +170,7 @@ async fn show_files(
     }
     let question = if params.key.is_some() { Question::FilesWithKeys } else { Question::Files };
     let results = scheduler.ask(&parts, question, params.stale.is_some()).await?;
-    let unreachable = parts.cluster.silent().await;
-    let state = parts.cluster.snapshot();
-    let audience = Audience::new(&state, &caller, &unreachable)?;
     let selection =
         files::Selection { file: params.file.as_deref(), key: params.key.as_deref(), position };
-    Ok(json(&files::summarize(&audience, &results, selection)))
+    respond(&parts, &caller, |audience| files::summarize(audience, &results, selection)).await
 }

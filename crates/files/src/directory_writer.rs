@@ -112,12 +112,12 @@ fn run_result(
     }
     if finished.kept {
         let text = format!("no {noun}s to write: the files of the previous cluster are kept");
-        return RunResult::Warned(Message::public(text));
+        return RunResult::Incomplete(Message::public(text));
     }
     if let Some((key, why)) = refused.first_key_value() {
         let detail = format!("the {noun} {key:?} is not written: {why}");
         let first = Message::public(format!("a {noun} is not written because of its name"));
-        return RunResult::Warned(and_more(first.with_detail(detail), refused.len()));
+        return RunResult::Incomplete(and_more(first.with_detail(detail), refused.len()));
     }
     if let Some(why) = finished.in_place {
         let text = format!("a file was written in place, not replaced: {why}");
@@ -146,6 +146,6 @@ mod tests {
         let RunResult::Failed(message) = run_result(&finished, &BTreeMap::new(), "file") else {
             panic!("the run has not failed");
         };
-        assert_eq!(message.detail(Vec::new).unwrap().keys, [KeyRange::prefix(&"".into())]);
+        assert_eq!(message.detail(&[]).unwrap().keys, [KeyRange::prefix(&"".into())]);
     }
 }

@@ -22,7 +22,6 @@ use super::progress::{Obstacle, Outdated};
 pub(super) struct Freshness(Arc<Mutex<Record>>);
 
 /// One run of a file's job.
-#[derive(Clone)]
 pub(super) struct Run {
     /// Of the state that it has read.
     pub(super) position: Position,
@@ -41,8 +40,8 @@ struct Version {
     position: Position,
 }
 
-#[derive(Clone, Default)]
-pub(super) struct Record {
+#[derive(Default)]
+struct Record {
     /// `None` until the first run has ended.
     run: Option<Run>,
     written: Version,
@@ -106,21 +105,22 @@ impl Freshness {
         record.reload_failure = failure.map(|message| (record.reloading, message));
     }
 
-    pub(super) fn record(&self) -> Record {
-        self.0.lock().clone()
+    /// Returns the progress of a file whose agent has the writes up to `now`, and the files that its
+    /// template has read.
+    pub(super) fn progress(&self, now: Position) -> (FileProgress, ReadFiles) {
+        let record = self.0.lock();
+        match &record.run {
+            Some(run) => (record.progress(run, now), run.files.clone()),
+            None => {
+                let waiting = "waiting for its first rendering".to_owned();
+                (FileProgress { waiting, ..FileProgress::default() }, ReadFiles::default())
+            }
+        }
     }
 }
 
 impl Record {
-    /// Returns the progress of a file whose agent has the writes up to `now`. Reads the metadata of
-    /// the files that its template has read.
-    pub(super) fn progress(&self, now: Position) -> FileProgress {
-        let waiting = |text: &str| FileProgress { waiting: text.to_owned(), ..Default::default() };
-        let Some(run) = &self.run else { return waiting("waiting for its first rendering") };
-        // Another template may have written that file, from a write of any position.
-        if !run.files.are_unchanged() {
-            return waiting("waiting to be rendered from a file that has changed");
-        }
+    fn progress(&self, run: &Run, now: Position) -> FileProgress {
         let covered = run.covers(now);
         let on_disk = if run.outdated.is_none() { covered } else { self.written.position };
         let is_reloaded = self.reloaded.number == self.written.number;
@@ -136,14 +136,18 @@ impl Record {
         let waiting = match &run.outdated {
             _ if !run.is_unchanged() => "waiting to be rendered".to_owned(),
             Some(outdated) => outdated.reason.to_string(),
-            None if !is_reloaded => "waiting for its reload".to_owned(),
-            None => String::new(),
+            None if is_reloaded => String::new(),
+            None if failure.is_some() => {
+                "waiting for the next attempt of a failed reload".to_owned()
+            }
+            None => "waiting for its reload".to_owned(),
         };
         FileProgress {
             live: if is_reloaded { on_disk } else { self.reloaded.position },
             failure: failure
                 .map(|(position, message)| FileFailure { position, cause: message.to_string() }),
             waiting,
+            reads_at: covered,
             ..FileProgress::default()
         }
     }

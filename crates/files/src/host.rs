@@ -178,8 +178,9 @@ impl ReadFiles {
         self.0.is_empty()
     }
 
-    pub(super) fn are_unchanged(&self) -> bool {
-        self.0.iter().all(|(path, stamp)| FileStamp::of_content(path) == *stamp)
+    /// Returns each file, and whether it is still as it was read.
+    pub(super) fn examine(&self) -> impl Iterator<Item = (&Path, bool)> {
+        self.0.iter().map(|(path, stamp)| (path.as_path(), FileStamp::of_content(path) == *stamp))
     }
 
     /// Returns when a file has changed, appeared or disappeared. Never returns if there are none.
@@ -187,7 +188,7 @@ impl ReadFiles {
         if self.0.is_empty() {
             return std::future::pending().await;
         }
-        while self.are_unchanged() {
+        while self.examine().all(|(_, is_unchanged)| is_unchanged) {
             tokio::time::sleep(FILE_POLL).await;
         }
     }

@@ -3,6 +3,7 @@
 mod accounts;
 mod atomic_write;
 mod attributes;
+mod chained_files;
 mod command;
 mod config;
 mod debounce;

@@ -13,8 +13,10 @@ use remora_lifecycle::Detail;
 use remora_model::{KeyRange, Position};
 use remora_state::{State, Topic};
 
+use super::chained_files;
 use super::freshness::Freshness;
-use super::key_reads;
+use super::host::ReadFiles;
+use super::key_reads::Reads;
 use super::message::Message;
 
 /// The keys that the progress of all files lists. Each file gets an equal share.
@@ -36,12 +38,17 @@ pub(super) struct Render {
 #[derive(Default)]
 struct LastRender {
     at: Option<SystemTime>,
-    topics: BTreeSet<Topic>,
-    /// The keys whose values the last rendering has read.
-    keys: Vec<KeyRange>,
+    reads: Reads,
+    /// Set while renderings fail. They may end before they have read all that the file depends on.
+    failure: Option<Failing>,
     /// This file's share of `Progress::digest`.
     digest: u64,
     freshness: Freshness,
+}
+
+struct Failing {
+    /// Of the last rendering that has not failed, if there was one.
+    earlier_reads: Option<Reads>,
 }
 
 /// The time and the dependencies of a file's last rendering.
@@ -81,26 +88,19 @@ impl Renders {
 
     /// Returns everything that the files have read.
     pub fn topics(&self) -> BTreeSet<Topic> {
-        self.0.lock().values().flat_map(|render| render.last.lock().topics.clone()).collect()
+        self.0.lock().values().flat_map(|render| render.last.lock().reads.topics.clone()).collect()
     }
 
     /// Returns how far each file has followed the writes. `now` is from
     /// [`Cluster::template_position`](remora_cluster::Cluster::template_position).
     pub fn progress(&self, now: Position, with_reads: bool) -> Vec<FileProgress> {
-        let files = self.0.lock().clone();
-        let max_reads = MAX_LISTED_READS / files.len().max(1);
-        let records = files.into_iter().map(|(file, render)| {
-            let last = render.last.lock();
-            let reads = with_reads.then(|| key_reads::list(&last.topics, &last.keys, max_reads));
-            (file, last.freshness.record(), reads.unwrap_or_default())
+        let renders = self.0.lock().clone();
+        let max_reads = with_reads.then(|| MAX_LISTED_READS / renders.len().max(1));
+        let files = renders.into_iter().map(|(file, render)| {
+            let (progress, read_files) = render.progress(now, max_reads);
+            (FileProgress { file, ..progress }, read_files)
         });
-        // A template may read the file of another. All records are taken before any file is
-        // examined, so a write that one record includes is found by the files that read it.
-        let records: Vec<_> = records.collect();
-        let progress = records.into_iter();
-        progress
-            .map(|(file, record, reads)| FileProgress { file, reads, ..record.progress(now) })
-            .collect()
+        chained_files::combine(files.collect())
     }
 
     /// Returns the status of each file. A template can compute names from values, so its
@@ -112,25 +112,35 @@ impl Renders {
 
 impl Render {
     /// Records a rendering with its dependencies.
-    pub(super) fn done(&self, topics: &BTreeSet<Topic>, state: &State) {
-        let ranges = topics.iter().filter_map(|topic| match topic {
-            Topic::Key(key) => Some(KeyRange::one(key.clone())),
-            Topic::Prefix(prefix) => Some(KeyRange::prefix(prefix)),
-            _ => None,
-        });
-        // A template also watches spellings of a path that have no keys, and that no policy lists.
-        let keys = ranges.filter(|range| state.keys_in(range).next().is_some()).collect();
+    pub(super) fn done(&self, topics: &BTreeSet<Topic>, state: &State, has_failed: bool) {
         let mut last = self.last.lock();
-        last.keys = keys;
-        last.at = Some(SystemTime::now());
-        if last.topics != *topics {
-            last.topics.clone_from(topics);
+        if !has_failed {
+            last.failure = None;
+        } else if last.failure.is_none() {
+            last.failure = Some(Failing { earlier_reads: last.at.map(|_| last.reads.clone()) });
         }
+        last.reads.update(topics, state);
+        last.at = Some(SystemTime::now());
+    }
+
+    /// Returns the progress of this file by itself, with at most `max_reads` keys if that is set.
+    fn progress(&self, now: Position, max_reads: Option<usize>) -> (FileProgress, ReadFiles) {
+        let last = self.last.lock();
+        let (mut progress, files) = last.freshness.progress(now);
+        let earlier_reads = last.failure.as_ref().map(|failure| failure.earlier_reads.as_ref());
+        if matches!(earlier_reads, Some(None)) {
+            progress.reads_at = Position::default();
+        }
+        if let Some(max) = max_reads {
+            let all = [Some(&last.reads), earlier_reads.flatten()].into_iter().flatten();
+            progress.reads = all.flat_map(|reads| reads.list(max)).collect();
+        }
+        (progress, files)
     }
 
     /// Returns the detail of a message about the last rendering, for the readers of its keys.
     pub(super) fn detail_of(&self, message: &Message) -> Option<Arc<Detail>> {
-        message.detail(&self.last.lock().keys)
+        message.detail(&self.last.lock().reads.keys)
     }
 
     /// Records the digest of the file's content. Returns the bits in which it has changed.
@@ -144,11 +154,11 @@ impl Render {
         let (keys, prefixes, services) = Default::default();
         let mut status =
             RenderStatus { file: file.to_owned(), rendered: at, keys, prefixes, services };
-        if !may_read(&last.keys) {
+        if !may_read(&last.reads.keys) {
             return status;
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        for topic in &last.topics {
+        for topic in &last.reads.topics {
             match topic {
                 Topic::Key(key) => status.keys.push(text(key)),
                 Topic::Prefix(prefix) => status.prefixes.push(text(prefix)),

@@ -82,12 +82,19 @@ pub(super) struct RunReport {
 
 impl RunReport {
     fn to_run(&self, state: &State, mark: Option<WatchMark>) -> Run {
+        let outdated = match &self.result {
+            // The app may run with these files, but the write that they lack is not live.
+            RunResult::Incomplete(reason) => {
+                Some(Outdated { reason: reason.clone(), obstacle: Obstacle::Failure })
+            }
+            result => result.outdated(),
+        };
         Run {
             position: state.position(),
             reads_keys: self.topics.iter().any(|it| matches!(it, Topic::Key(_) | Topic::Prefix(_))),
             mark,
             files: self.files.clone(),
-            outdated: self.result.outdated(),
+            outdated,
         }
     }
 }
@@ -99,6 +106,8 @@ pub(super) enum RunResult {
     Done,
     /// The files are up to date, but there is a warning for the operator.
     Warned(Message),
+    /// All that can be written is, but the files lack something. Only a change can repair that.
+    Incomplete(Message),
     /// No file was changed, because a key or an instance is missing.
     Waiting(Message),
     /// The old file is still in place, although there is a new text. It is written at `until`.
@@ -112,6 +121,7 @@ impl RunResult {
     fn quoting_files(self) -> RunResult {
         match self {
             RunResult::Warned(message) => RunResult::Warned(message.quoting_files()),
+            RunResult::Incomplete(message) => RunResult::Incomplete(message.quoting_files()),
             RunResult::Waiting(message) => RunResult::Waiting(message.quoting_files()),
             RunResult::Failed(message) => RunResult::Failed(message.quoting_files()),
             RunResult::Done | RunResult::Held { .. } => self,
@@ -120,7 +130,7 @@ impl RunResult {
 
     fn outdated(&self) -> Option<Outdated> {
         let (reason, obstacle) = match self {
-            RunResult::Done | RunResult::Warned(_) => return None,
+            RunResult::Done | RunResult::Warned(_) | RunResult::Incomplete(_) => return None,
             RunResult::Waiting(reason) => (reason, Obstacle::Missing),
             RunResult::Failed(reason) => (reason, Obstacle::Failure),
             RunResult::Held { why, .. } => (why, Obstacle::Guard),
@@ -189,7 +199,7 @@ impl Runner {
             if report.result.outdated().is_none() || job.writes_partially() {
                 self.record_destinations(job.destinations()).await;
             }
-            self.render.done(&report.topics, &state);
+            self.render.done(&report.topics, &state, matches!(report.result, RunResult::Failed(_)));
             let needs_reload = self.reload_handle.is_some() && (report.written > 0 || overdue);
             let mark = (report.topics == topics).then_some(mark);
             self.freshness.record_run(report.to_run(&state, mark), needs_reload);
@@ -439,6 +449,7 @@ impl Runner {
         let (level, text) = match &report.result {
             RunResult::Done => (Level::Ok, &up_to_date),
             RunResult::Warned(text)
+            | RunResult::Incomplete(text)
             | RunResult::Waiting(text)
             | RunResult::Held { why: text, .. } => (Level::Warning, text),
             RunResult::Failed(text) => (Level::Failed, text),
@@ -454,7 +465,7 @@ impl Runner {
             *last = Some(report.result.clone());
         }
         match report.result {
-            RunResult::Done | RunResult::Warned(_) => {
+            RunResult::Done | RunResult::Warned(_) | RunResult::Incomplete(_) => {
                 let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 self.metrics.rendered_at.set(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
                 drop(self.unwritten.take());

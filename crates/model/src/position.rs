@@ -20,6 +20,11 @@ impl Position {
         self.index >= other.index && self.revision >= other.revision
     }
 
+    /// Returns the highest position that both include.
+    pub fn common(self, other: Position) -> Position {
+        Position { index: self.index.min(other.index), revision: self.revision.min(other.revision) }
+    }
+
     /// Returns the position of something that reads no keys, so that no write of a key is missing.
     pub fn without_keys(self) -> Position {
         Position { revision: Revision::MAX, ..self }

@@ -168,6 +168,13 @@ impl State {
             && self.claim(member.id).map_or_else(has_said_so, |claim| claim.released)
     }
 
+    /// Returns the former members that were removed for their silence after `index`. Only servers
+    /// know when that was.
+    pub fn members_lost_after(&self, index: Index) -> impl Iterator<Item = &Arc<Member>> {
+        let later = self.names.lost_at.iter().filter(move |(_, at)| **at > index);
+        later.filter_map(|(id, _)| self.lost_member(*id))
+    }
+
     /// Returns true if the agent is a member that has neither stopped nor failed.
     pub fn is_running(&self, agent: &Member) -> bool {
         self.member(agent.id).is_some()

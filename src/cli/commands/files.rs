@@ -1,10 +1,10 @@
 //! `remora files`: which agents have the current version of each rendered file.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::anyhow;
 use http::StatusCode;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use remora_admin_api::{ClusterFiles, FileRollout};
 use remora_client::{Document, Error, FileQuery};
@@ -29,6 +29,9 @@ pub(in crate::cli) struct Args {
         value_parser = crate::cli::flags::duration
     )]
     wait: Option<Duration>,
+    /// Do not wait for agents that were shut down cleanly
+    #[arg(long, requires = "wait")]
+    ignore_stopped: bool,
     /// Only this file or directory, by its absolute path
     #[arg(long, value_name = "PATH")]
     file: Option<String>,
@@ -62,29 +65,41 @@ pub(super) async fn run(args: &Args) -> Result {
 }
 
 async fn wait(args: &Args, mut query: FileQuery<'_>, timeout: Duration) -> Result {
-    let started = Instant::now();
+    let deadline = Instant::now() + timeout;
     let mut last: Option<Document<ClusterFiles>> = None;
     let mut last_reason = String::new();
     let outcome = loop {
         // A new connection, because a load balancer keeps each one at the same server.
-        let verdict = match args.common.api.open()?.cluster_files(query).await {
+        let api = args.common.api.open()?;
+        let request = api.cluster_files(query);
+        // However short the time is, the first request gets its response.
+        let response = if last_reason.is_empty() {
+            Ok(request.await)
+        } else {
+            timeout_at(deadline, request).await
+        };
+        let Ok(response) = response else {
+            break Err(anyhow!("timed out after {}: {last_reason}", human_duration(timeout)));
+        };
+        let verdict = match response {
             Ok(files) => {
                 let files = last.insert(files.ok_or_else(coverage::unsupported)?);
                 // Later writes must not prolong the wait, so the first position stays.
                 query.position = query.position.or(files.confirmed.then_some(files.position));
-                judge(files, query)
+                judge(files, query, args.ignore_stopped)
             }
-            Err(error) if is_transient(&error, last.is_some()) => {
+            Err(error) if error.has_status(StatusCode::SERVICE_UNAVAILABLE) => {
                 Verdict::Waiting(printable(&error.to_string()))
+            }
+            // A server that has responded may be restarting. Otherwise the address is likely wrong.
+            Err(Error::Transport { agent, .. }) if last.is_some() => {
+                Verdict::Waiting(format!("the server at {agent} is unreachable"))
             }
             Err(error) => return Err(error.into()),
         };
         match verdict {
             Verdict::Done => break Ok(()),
             Verdict::Failed(reason) => break Err(anyhow!(reason)),
-            Verdict::Waiting(reason) if started.elapsed() >= timeout => {
-                break Err(anyhow!("timed out after {}: {reason}", human_duration(timeout)));
-            }
             Verdict::Waiting(reason) if reason != last_reason => {
                 note!("waiting: {reason}");
                 last_reason = reason;
@@ -99,13 +114,7 @@ async fn wait(args: &Args, mut query: FileQuery<'_>, timeout: Duration) -> Resul
     Ok(outcome?)
 }
 
-/// A server that has responded before may be restarting. Otherwise the address is likely wrong.
-fn is_transient(error: &Error, has_responded: bool) -> bool {
-    error.has_status(StatusCode::SERVICE_UNAVAILABLE)
-        || has_responded && matches!(error, Error::Transport { .. })
-}
-
-fn judge(files: &ClusterFiles, query: FileQuery<'_>) -> Verdict {
+fn judge(files: &ClusterFiles, query: FileQuery<'_>, ignores_stopped: bool) -> Verdict {
     let ClusterFiles { total, agents, .. } = files;
     if !agents.complete {
         let advice = "waiting needs agent:read and node:read on all of them";
@@ -125,7 +134,7 @@ fn judge(files: &ClusterFiles, query: FileQuery<'_>) -> Verdict {
     }
     let mut parts = vec![format!("{} of {} current", total.current, count(total.sum(), "file"))];
     parts.extend(worst);
-    let unknown = agents.unreachable + agents.not_reported;
+    let unknown = agents.unknown() - if ignores_stopped { agents.stopped } else { 0 };
     if let Some(agent) = agents.missing.first().filter(|_| unknown > 0) {
         let more = if unknown > 1 { format!(", and {} more", unknown - 1) } else { String::new() };
         parts.push(format!("{} is {}{more}", printable(&agent.node), agent.state.as_str()));
@@ -135,7 +144,8 @@ fn judge(files: &ClusterFiles, query: FileQuery<'_>) -> Verdict {
     }
     // A mistyped name must not look like a finished rollout.
     if total.current == 0 && (query.file.is_some() || query.key.is_some()) {
-        return Verdict::Failed("no agent has a file that matches --file and --key".to_owned());
+        let advice = "--file takes an absolute path, and --key the full name of one key";
+        return Verdict::Failed(format!("no agent has a file that matches: {advice}"));
     }
     Verdict::Done
 }
@@ -144,8 +154,9 @@ fn describe(files: &ClusterFiles) -> String {
     let mut text = if files.files.is_empty() {
         "no agent has reported such a file".to_owned()
     } else {
-        let titles = ["FILE", "CURRENT", "PENDING", "FAILED"];
-        output::table(titles, files.files.iter().map(cells).collect())
+        let titles = ["FILE", "CURRENT", "PENDING", "FAILED", "UNKNOWN"];
+        let rows = files.files.iter().map(|file| cells(file, files.agents.unknown()));
+        output::table(titles, rows.collect())
     };
     text += &coverage::and_more(files.omitted);
     let outdated = files.files.iter().flat_map(|file| {
@@ -163,9 +174,11 @@ fn describe(files: &ClusterFiles) -> String {
     text + &coverage::missing_agents(&files.agents, "files")
 }
 
-fn cells(FileRollout { file, counts, .. }: &FileRollout) -> [String; 4] {
-    let current = format!("{}/{}", counts.current, counts.sum());
-    [file.clone(), current, counts.pending.to_string(), counts.failed.to_string()]
+/// Any agent that has not answered may have the file too.
+fn cells(FileRollout { file, counts, .. }: &FileRollout, unknown: usize) -> [String; 5] {
+    let [current, pending, failed, unknown] =
+        [counts.current, counts.pending, counts.failed, unknown].map(|count| count.to_string());
+    [file.clone(), current, pending, failed, unknown]
 }
 
 #[cfg(test)]
@@ -178,21 +191,22 @@ mod tests {
     fn a_wait_succeeds_only_if_every_agent_is_known_to_be_current() {
         let confirmed = FileQuery { position: Some(Default::default()), ..FileQuery::default() };
         let selected = FileQuery { key: Some("a"), ..confirmed };
-        let verdict = |[current, pending, failed]: [usize; 3], agents: Value, query| {
-            let total = json!({ "current": current, "pending": pending, "failed": failed });
-            let files = json!({ "position": { "index": 1, "revision": 1 }, "confirmed": true,
+        let verdict =
+            |[current, pending, failed]: [usize; 3], agents: &Value, query, ignores_stopped| {
+                let total = json!({ "current": current, "pending": pending, "failed": failed });
+                let files = json!({ "position": { "index": 1, "revision": 1 }, "confirmed": true,
                                 "total": total, "files": [], "omitted": 0, "agents": agents });
-            match judge(&serde_json::from_value(files).unwrap(), query) {
-                Verdict::Done => "done",
-                Verdict::Waiting(_) => "waiting",
-                Verdict::Failed(_) => "failed",
-            }
-        };
+                match judge(&serde_json::from_value(files).unwrap(), query, ignores_stopped) {
+                    Verdict::Done => "done",
+                    Verdict::Waiting(_) => "waiting",
+                    Verdict::Failed(_) => "failed",
+                }
+            };
         let with = |field: &str| json!({ "complete": true, field: 1 });
         for (counts, agents, query, expected) in [
             ([1, 0, 0], with("reported"), confirmed, "done"),
             ([0, 0, 0], with("reported"), confirmed, "done"),
-            ([1, 0, 0], with("stopped"), confirmed, "done"),
+            ([1, 0, 0], with("stopped"), confirmed, "waiting"),
             ([1, 1, 0], with("reported"), confirmed, "waiting"),
             ([1, 0, 0], with("unreachable"), confirmed, "waiting"),
             ([1, 0, 0], with("not_reported"), confirmed, "waiting"),
@@ -202,7 +216,9 @@ mod tests {
             ([1, 0, 0], json!({ "complete": false }), confirmed, "failed"),
             ([0, 0, 0], with("reported"), selected, "failed"),
         ] {
-            assert_eq!(verdict(counts, agents.clone(), query), expected, "{counts:?} {agents}");
+            assert_eq!(verdict(counts, &agents, query, false), expected, "{counts:?} {agents}");
         }
+        assert_eq!(verdict([1, 0, 0], &with("stopped"), confirmed, true), "done");
+        assert_eq!(verdict([1, 0, 0], &with("unreachable"), confirmed, true), "waiting");
     }
 }

@@ -22,7 +22,7 @@ pub(in crate::cli) fn warn_if_hidden(agents: &Coverage, rows: &str) {
 
 /// Returns a paragraph about the agents that have not answered, or nothing.
 pub(in crate::cli) fn missing_agents(agents: &Coverage, rows: &str) -> String {
-    let total = agents.unreachable + agents.not_reported + agents.stopped;
+    let total = agents.unknown();
     if total == 0 {
         return String::new();
     }

@@ -120,8 +120,9 @@ class Browser:
                 raise RuntimeError(f"not within {seconds} s: {script}\n{self.errors}\n{text}")
             time.sleep(0.05)
 
-    def picture(self, path):
+    def picture(self, path, max_height=None):
         size = self.call("Page.getLayoutMetrics")["cssContentSize"]
+        size["height"] = min(size["height"], max_height or size["height"])
         clip = {"x": 0, "y": 0, "width": size["width"], "height": size["height"], "scale": 1}
         shot = self.call("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)
         with open(path, "wb") as file:

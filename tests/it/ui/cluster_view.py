@@ -59,7 +59,7 @@ def calls_and_files(browser, server, edge):
     visit(browser, server, "keys/other")
     shows(browser, "No agent has reported such a file")
     visit(browser, server, "keys/shop%2Fsize")
-    shows(browser, "Files that use this key", "shop.conf", "1 of 1 agents")
+    shows(browser, "Files that use this key", "shop.conf", "1 of 1 agent")
     api(server, "PUT", "/v1/kv/shop/size", "hunter2")
     visit(browser, server, "rollout")
     shows(browser, "1 failed", "Not current", "shop-1")

@@ -6,10 +6,11 @@ use serde::de::DeserializeOwned;
 
 use remora_access::{Caller, Denied};
 use remora_admin_api::{AgentEntry, AgentState, Coverage};
-use remora_model::{Feature, Member, NodeId, limits};
+use remora_model::{Feature, Index, Member, NodeId, limits};
 use remora_state::State;
 
 use super::scheduler::Results;
+use crate::SYNC_META;
 use crate::agent_access::AgentAccess;
 
 /// The members of the cluster, as one caller sees them.
@@ -29,14 +30,16 @@ impl<'a> Audience<'a> {
     }
 
     /// Calls `visit` with each answer that the caller may see. Only one is decoded at a time.
+    /// Agents that the cluster has removed for their silence after `since` still count as missing.
     pub(super) fn visit<T: DeserializeOwned>(
         &self,
         results: &Results,
+        since: Index,
         mut visit: impl FnMut(&Member, Vec<T>),
     ) -> Coverage {
         let refresh_ms = u64::try_from(results.reuse.as_millis()).unwrap_or(u64::MAX);
         let mut coverage = Coverage { complete: true, refresh_ms, ..Coverage::default() };
-        for member in self.state.members() {
+        for member in self.state.members().chain(self.state.members_lost_after(since)) {
             if !self.access.may_read(member.name.as_str()) {
                 coverage.complete = false;
                 continue;
@@ -56,26 +59,29 @@ impl<'a> Audience<'a> {
                 None => self.explain_absence(member),
             };
             match state {
-                // A stopped pod never returns.
-                AgentState::Stopped if self.state.has_joined_by_login(member.id) => continue,
+                AgentState::Stopped if self.leaves_no_app(member) => continue,
                 AgentState::Stopped => coverage.stopped += 1,
                 AgentState::Unreachable => coverage.unreachable += 1,
                 _ => coverage.not_reported += 1,
             }
             coverage.missing.push(AgentEntry { node: member.name.to_string(), state, cause });
         }
-        keep_worst(&mut coverage.missing);
+        limit_agents(&mut coverage.missing);
         coverage
     }
 
+    /// A pod stops as a whole, and the Kubernetes sync has no app.
+    fn leaves_no_app(&self, member: &Member) -> bool {
+        let node = self.state.node(member.name.as_str());
+        self.state.has_joined_by_login(member.id)
+            || node.is_some_and(|node| node.def.meta.get(SYNC_META).is_some())
+    }
+
     fn explain_absence(&self, member: &Member) -> (AgentState, String) {
-        let (state, cause) = if self.state.has_left(member) {
-            // Its instances stay listed for a while, because its apps may still run.
-            if self.state.is_alive(member) {
-                (AgentState::Unreachable, "it has just stopped, and may be restarting")
-            } else {
-                (AgentState::Stopped, "it renders its files when it starts again")
-            }
+        let (state, cause) = if self.state.member(member.id).is_none() {
+            (AgentState::Stopped, "the cluster has removed it after a long absence")
+        } else if self.state.has_left(member) {
+            (AgentState::Stopped, "it was shut down, but its apps may still run")
         } else if self.unreachable.contains(&member.id) {
             (AgentState::Unreachable, "it sends no heartbeats")
         } else if member.level < Feature::Surveys.level() {
@@ -89,7 +95,14 @@ impl<'a> Audience<'a> {
 }
 
 /// Sorts a list of agents, and cuts it to its limit.
-pub(super) fn keep_worst(agents: &mut Vec<AgentEntry>) {
+pub(super) fn limit_agents(agents: &mut Vec<AgentEntry>) {
     agents.sort_by(|a, b| (a.state, &a.node).cmp(&(b.state, &b.node)));
     agents.truncate(limits::SURVEY_NAMES);
+}
+
+/// Cuts a sorted table to its limit, and returns the number of rows that it has lost.
+pub(super) fn limit_rows<T>(rows: &mut Vec<T>) -> usize {
+    let omitted = rows.len().saturating_sub(limits::SURVEY_ROWS);
+    rows.truncate(limits::SURVEY_ROWS);
+    omitted
 }

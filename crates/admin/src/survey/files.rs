@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use remora_access::Authorizer;
+use remora_access::{Authorizer, Resource};
 use remora_admin_api::{
     AgentEntry, AgentState, ClusterFiles, FileCounts, FileProgress, FileRollout, KeyRead, ReadScope,
 };
-use remora_model::{KeyRange, Position, limits};
+use remora_model::{KeyRange, Position};
 
-use super::audience::{Audience, keep_worst};
+use super::audience::{Audience, limit_agents, limit_rows};
 use super::scheduler::Results;
 use crate::key_access::may_read_all;
 
 /// Maximum number of characters of a cause.
 const MAX_CAUSE_CHARS: usize = 300;
+const HIDDEN_CAUSE: &str = "the cause needs service:read and node:read for all";
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Selection<'a> {
@@ -35,7 +36,7 @@ enum KeyUse {
     Yes,
 }
 
-fn key_use(file: &FileProgress, key: &str, rights: &Authorizer<'_>) -> KeyUse {
+fn key_use(file: &FileProgress, key: &str, position: Position, rights: &Authorizer<'_>) -> KeyUse {
     // A template can compute the name of a key from a value, so its reads are as secret as those.
     let values: Vec<KeyRange> =
         file.reads.iter().filter(|it| it.has_values).map(range_of).collect();
@@ -46,9 +47,8 @@ fn key_use(file: &FileProgress, key: &str, rights: &Authorizer<'_>) -> KeyUse {
     if matching().any(|read| read.scope != ReadScope::PartOfPrefix) {
         return KeyUse::Yes;
     }
-    // Nobody knows the reads of a file that has not been rendered yet.
-    let is_unknown = file.live == Position::default() && file.reads.is_empty();
-    if is_unknown || matching().next().is_some() { KeyUse::Maybe } else { KeyUse::No }
+    let is_excluded = file.reads_at.includes(position) && matching().next().is_none();
+    if is_excluded { KeyUse::No } else { KeyUse::Maybe }
 }
 
 fn range_of(read: &KeyRead) -> KeyRange {
@@ -85,11 +85,14 @@ pub(super) fn summarize(
     selection: Selection<'_>,
 ) -> ClusterFiles {
     let position = selection.position.unwrap_or(results.position);
+    let rights = &audience.access.rights;
+    // A cause may have the names of services and nodes that its template specifies.
+    let may_see_causes = rights.sees_all(Resource::Service) && rights.sees_all(Resource::Node);
     let mut total = FileCounts::default();
     let mut rollouts: BTreeMap<String, FileRollout> = BTreeMap::new();
-    let agents = audience.visit(results, |member, files: Vec<FileProgress>| {
+    let agents = audience.visit(results, position.index, |member, files: Vec<FileProgress>| {
         for file in files {
-            let key_use = selection.key.map(|key| key_use(&file, key, &audience.access.rights));
+            let key_use = selection.key.map(|key| key_use(&file, key, position, rights));
             if key_use == Some(KeyUse::No) || selection.file.is_some_and(|path| path != file.file) {
                 continue;
             }
@@ -101,15 +104,18 @@ pub(super) fn summarize(
             rollout.outdated.extend(verdict.map(|(state, cause)| AgentEntry {
                 node: member.name.to_string(),
                 state,
-                cause: cause.chars().take(MAX_CAUSE_CHARS).collect(),
+                cause: if may_see_causes {
+                    cause.chars().take(MAX_CAUSE_CHARS).collect()
+                } else {
+                    HIDDEN_CAUSE.to_owned()
+                },
             }));
         }
     });
     let files = rollouts.into_iter().map(|(file, rollout)| FileRollout { file, ..rollout });
     let mut files: Vec<FileRollout> = files.collect();
     files.sort_by_key(|it| Reverse((it.counts.failed > 0, it.counts.pending > 0)));
-    let omitted = files.len().saturating_sub(limits::SURVEY_ROWS);
-    files.truncate(limits::SURVEY_ROWS);
-    files.iter_mut().for_each(|file| keep_worst(&mut file.outdated));
+    let omitted = limit_rows(&mut files);
+    files.iter_mut().for_each(|file| limit_agents(&mut file.outdated));
     ClusterFiles { position, confirmed: results.is_confirmed, total, files, omitted, agents }
 }

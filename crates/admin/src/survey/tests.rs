@@ -85,16 +85,16 @@ fn a_file_is_judged_by_the_writes_that_it_has_seen() {
 #[test]
 fn a_key_selects_every_file_that_may_use_it() {
     let read = |name, scope| json!([{ "name": name, "scope": scope, "has_values": true }]);
-    for (live, reads, expected) in [
+    for (reads_at, reads, expected) in [
         (NOW, read("app/a", "key"), json!(true)),
         (NOW, read("app/", "prefix"), json!(true)),
         (NOW, read("app/", "part_of_prefix"), json!(false)),
-        (Position::default(), json!([]), json!(false)),
+        (Position { revision: 9, ..NOW }, read("db/a", "key"), json!(false)),
         (NOW, read("app/", "key"), Value::Null),
         (NOW, read("db/", "part_of_prefix"), Value::Null),
         (NOW, json!([]), Value::Null),
     ] {
-        let answer = json!([{ "file": "/a", "live": live, "reads": reads }]);
+        let answer = json!([{ "file": "/a", "reads_at": reads_at, "reads": reads }]);
         let found = files_of(&[answer], Selection { key: Some("app/a"), ..Default::default() });
         assert_eq!(found["files"][0]["uses_key"], expected, "{reads}");
     }
@@ -119,6 +119,20 @@ fn every_agent_without_a_usable_answer_is_listed_with_its_cause() {
             "n5 not reported: it has not answered in time",
         ]
     );
+}
+
+#[test]
+fn an_agent_that_is_removed_during_a_wait_stays_missing() {
+    let cluster = cluster_with_edges();
+    cluster.overtake(Command::RaiseFeatureLevel(LEVEL));
+    let before = cluster.snapshot().position();
+    cluster.overtake(Command::RemoveFailedAgent { nodes: vec![NodeId(2)], term: 1 });
+    let (state, unreachable) = (cluster.snapshot(), BTreeSet::new());
+    let audience = Audience::new(&state, &Caller::Nobody, &unreachable).unwrap();
+    for (position, expected) in [(before, 1), (state.position(), 0)] {
+        let selection = Selection { position: Some(position), ..Default::default() };
+        assert_eq!(files::summarize(&audience, &results(&[]), selection).agents.stopped, expected);
+    }
 }
 
 #[test]

@@ -8,9 +8,9 @@ use remora_admin_api::{
     CallCounts, CallDetails, CallStats, CalledInstance, CallingHost, Calls, ClusterTraffic,
     InstanceCalls, Level, UpstreamCalls,
 };
-use remora_model::{Member, Source, limits};
+use remora_model::{Index, Member, Source};
 
-use super::audience::Audience;
+use super::audience::{Audience, limit_rows};
 use super::scheduler::Results;
 
 /// A node with more services is named itself, because their list would identify it no better.
@@ -114,9 +114,7 @@ impl Sum {
 /// Sorts the worst rows first, then the busiest. Returns how many exceed the limit, and drops them.
 fn keep_worst<T>(rows: &mut Vec<T>, stats: impl Fn(&T) -> &CallStats) -> usize {
     rows.sort_by_key(|row| Reverse((stats(row).level, stats(row).requests)));
-    let omitted = rows.len().saturating_sub(limits::SURVEY_ROWS);
-    rows.truncate(limits::SURVEY_ROWS);
-    omitted
+    limit_rows(rows)
 }
 
 #[derive(Default)]
@@ -135,29 +133,34 @@ pub(super) fn summarize(
     service: Option<&str>,
 ) -> ClusterTraffic {
     let mut lines: BTreeMap<(String, String), Line> = BTreeMap::new();
-    let mut agents = audience.visit(results, |member, upstreams: Vec<UpstreamCalls>| {
-        let caller = CallerName::of(audience, member);
-        // A host may have several upstreams for one service.
-        let mut has_instance: BTreeMap<String, bool> = BTreeMap::new();
-        for upstream in upstreams {
-            let Some(callee) = callee_of(audience, &upstream) else { continue };
-            let is_selected = service.is_none_or(|name| {
-                name == upstream.service || caller.services.iter().any(|own| own == name)
-            });
-            if is_selected {
-                *has_instance.entry(callee.clone()).or_insert(true) &= upstream.has_instance;
-                lines.entry((caller.name.clone(), callee)).or_default().sum.add(&upstream.counts);
+    let mut agents =
+        audience.visit(results, Index::MAX, |member, upstreams: Vec<UpstreamCalls>| {
+            let caller = CallerName::of(audience, member);
+            // A host may have several upstreams for one service.
+            let mut has_instance: BTreeMap<String, bool> = BTreeMap::new();
+            for upstream in upstreams {
+                let Some(callee) = callee_of(audience, &upstream) else { continue };
+                let is_selected = service.is_none_or(|name| {
+                    name == upstream.service || caller.services.iter().any(|own| own == name)
+                });
+                if is_selected {
+                    *has_instance.entry(callee.clone()).or_insert(true) &= upstream.has_instance;
+                    lines
+                        .entry((caller.name.clone(), callee))
+                        .or_default()
+                        .sum
+                        .add(&upstream.counts);
+                }
             }
-        }
-        for (callee, has_instance) in has_instance {
-            let line = lines.entry((caller.name.clone(), callee)).or_default();
-            if line.services.is_empty() {
-                (line.is_node, line.services) = (caller.is_node, caller.services.clone());
+            for (callee, has_instance) in has_instance {
+                let line = lines.entry((caller.name.clone(), callee)).or_default();
+                if line.services.is_empty() {
+                    (line.is_node, line.services) = (caller.is_node, caller.services.clone());
+                }
+                line.hosts += 1;
+                line.hosts_without_instance += usize::from(!has_instance);
             }
-            line.hosts += 1;
-            line.hosts_without_instance += usize::from(!has_instance);
-        }
-    });
+        });
     agents.complete &= audience.access.rights.sees_all(Resource::Service);
     let calls = lines.into_iter().map(|((caller, callee), line)| Calls {
         caller,
@@ -189,28 +192,30 @@ pub(super) fn itemize(
 ) -> CallDetails {
     let mut hosts = Vec::new();
     let mut targets: BTreeMap<(String, String), Target> = BTreeMap::new();
-    let mut agents = audience.visit(results, |member, mut upstreams: Vec<UpstreamCalls>| {
-        upstreams.retain(|upstream| callee_of(audience, upstream).is_some_and(|it| it == callee));
-        if upstreams.is_empty() || CallerName::of(audience, member).name != caller {
-            return;
-        }
-        let mut sum = Sum::default();
-        upstreams.iter().for_each(|upstream| sum.add(&upstream.counts));
-        let has_instance = upstreams.iter().all(|upstream| upstream.has_instance);
-        let stats = sum.stats(!has_instance);
-        hosts.push(CallingHost { node: member.name.to_string(), has_instance, stats });
+    let mut agents =
+        audience.visit(results, Index::MAX, |member, mut upstreams: Vec<UpstreamCalls>| {
+            upstreams
+                .retain(|upstream| callee_of(audience, upstream).is_some_and(|it| it == callee));
+            if upstreams.is_empty() || CallerName::of(audience, member).name != caller {
+                return;
+            }
+            let mut sum = Sum::default();
+            upstreams.iter().for_each(|upstream| sum.add(&upstream.counts));
+            let has_instance = upstreams.iter().all(|upstream| upstream.has_instance);
+            let stats = sum.stats(!has_instance);
+            hosts.push(CallingHost { node: member.name.to_string(), has_instance, stats });
 
-        let mut ejected = BTreeSet::new();
-        let instances = upstreams.into_iter().flat_map(|upstream| upstream.instances);
-        for instance in instances.filter(|instance| is_visible(audience, instance)) {
-            let key = (qualify(&instance.node, instance.datacenter.as_deref()), instance.id);
-            let is_new_ejection = instance.is_ejected && ejected.insert(key.clone());
-            let target = targets.entry(key).or_default();
-            target.address = instance.address;
-            target.ejected_by += usize::from(is_new_ejection);
-            target.sum.add(&instance.counts);
-        }
-    });
+            let mut ejected = BTreeSet::new();
+            let instances = upstreams.into_iter().flat_map(|upstream| upstream.instances);
+            for instance in instances.filter(|instance| is_visible(audience, instance)) {
+                let key = (qualify(&instance.node, instance.datacenter.as_deref()), instance.id);
+                let is_new_ejection = instance.is_ejected && ejected.insert(key.clone());
+                let target = targets.entry(key).or_default();
+                target.address = instance.address;
+                target.ejected_by += usize::from(is_new_ejection);
+                target.sum.add(&instance.counts);
+            }
+        });
     let rights = &audience.access.rights;
     agents.complete &= rights.sees_all(Resource::Service) && rights.sees_all(Resource::Node);
     let instances = targets.into_iter().map(|((node, id), target)| CalledInstance {

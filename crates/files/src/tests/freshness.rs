@@ -74,7 +74,7 @@ async fn every_failure_is_reported_without_values_until_a_write_repairs_it() {
     for case in ["template", "check", "reload", "rollback"] {
         let world = World::new();
         let first = write(&world, "k", "1").await;
-        let refuse = |file: &str| shell(&format!("! grep hunter2 {file}"));
+        let refuse = |file: &str| shell(&format!("! grep hunt {file}"));
         let out = world.path("out").display().to_string();
         let mut template = world.template(VALUE, "out");
         match case {
@@ -111,12 +111,10 @@ async fn a_file_that_reads_another_has_a_write_only_after_both() {
     let files = world.start(vec![world.template(VALUE, "z-inner"), outer], vec![]);
     for value in ["1", "2"] {
         let written = write(&world, "k", value).await;
-        until("both are current", || {
-            let all = files.renders().progress(world.cluster.template_position(), false);
-            all.iter().all(|file| file.live.includes(written))
-        })
-        .await;
+        let outer = || progress(&world, &files, "outer");
+        until("it is current", || outer().live.includes(written)).await;
         assert_eq!(world.read("outer"), value);
+        assert!(!outer().reads_at.includes(written), "its own reads are not all that it uses");
     }
 }
 
@@ -145,4 +143,37 @@ async fn too_many_reads_are_listed_as_their_common_prefix() {
     assert!(read.scope == ReadScope::PartOfPrefix && "app/".starts_with(&read.name), "{read:?}");
     let reads = progress(&world, &files, "one").reads;
     assert!(reads.iter().any(|it| it.name == "k" && it.has_values), "{reads:?}");
+}
+
+#[tokio::test]
+async fn reads_are_complete_only_as_far_as_a_rendering_has_come() {
+    let world = World::new();
+    world.put("n", "0").await;
+    let last = write(&world, "k", "0").await;
+    let mut template = world.template("{{ 1 // (key('n') | int) }}{{ key('k') }}", "out");
+    template.wait = Wait { min: Duration::from_secs(3600), max: Duration::from_secs(3600) };
+    let files = world.start(vec![template], vec![]);
+    let current = || progress(&world, &files, "out");
+    until("it fails", || current().failure.is_some()).await;
+    assert!(!current().reads_at.includes(last), "it has never reached the second key");
+
+    for value in ["1", "0"] {
+        let written = write(&world, "n", value).await;
+        assert!(!current().reads_at.includes(written));
+        files.renders().render(&world.path("out").display().to_string());
+        until("it is rendered", || current().reads_at.includes(written)).await;
+        assert!(current().reads.iter().any(|it| it.name == "k"), "{value}: {:?}", current());
+    }
+}
+
+#[tokio::test]
+async fn a_directory_that_lacks_a_key_has_failed() {
+    let world = World::new();
+    let first = write(&world, "p/a", "0").await;
+    let files = world.start(vec![], vec![world.prefix("p/", "out")]);
+    let current = || progress(&world, &files, "out");
+    until("it is current", || current().live.includes(first)).await;
+    let refused = write(&world, "p/a/b", "1").await;
+    until("it has failed", || current().failure.is_some()).await;
+    assert!(!current().live.includes(refused));
 }

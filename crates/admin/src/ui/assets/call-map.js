@@ -6,13 +6,14 @@ import { number, plural } from "./format.js";
 import { layOut } from "./graph.js";
 import { href } from "./route.js";
 
-const BOX_WIDTH = 148;
+/** On a phone, a service with its callers and callees fits the screen, and the table has the figures. */
+const WIDE = { boxWidth: 148, gap: 160, maxChars: 18, hasLabels: true };
+const NARROW = { boxWidth: 84, gap: 24, maxChars: 10, hasLabels: false };
 const BOX_HEIGHT = 36;
-const GAP = 132;
-const MARGIN = 4;
-const MAX_LABEL_CHARS = 18;
-/** With more lines, only those that fail have a label. */
-const MAX_LABELLED = 20;
+const MARGIN = 2;
+/** The places for a label, as fractions of a line's first curve, and the room that it needs. */
+const LABEL_PLACES = [0.5, 0.68, 0.32];
+const LABEL_ROOM = { x: 62, y: 15 };
 /** The lines of a legible map of all services, and of each side of a single one. */
 const MAX_LINES = 30;
 const MAX_LINES_PER_SIDE = 10;
@@ -60,49 +61,69 @@ function selectAround(calls, service) {
   return { lines, note: lines.length < total ? `The ${lines.length} worst and busiest of ${number(total)}. ` : "" };
 }
 
-const leftOf = ({ column }) => MARGIN + column * (BOX_WIDTH + GAP);
+const size = () => (innerWidth <= 600 ? NARROW : WIDE);
+const leftOf = ({ column }) => MARGIN + column * (size().boxWidth + size().gap);
 
 function outline(path) {
+  const { boxWidth, gap } = size();
   const curves = path.slice(1).map((slot, at) => {
     const [start, end] = [path[at], leftOf(slot)];
-    const middle = end - GAP / 2;
-    return `H${end - GAP}C${middle},${start.y} ${middle},${slot.y} ${end - (slot.id ? 7 : 0)},${slot.y}`;
+    const middle = end - gap / 2;
+    return `H${end - gap}C${middle},${start.y} ${middle},${slot.y} ${end - (slot.id ? 7 : 0)},${slot.y}`;
   });
-  return `M${leftOf(path[0]) + BOX_WIDTH},${path[0].y}${curves.join("")}`;
+  return `M${leftOf(path[0]) + boxWidth},${path[0].y}${curves.join("")}`;
 }
 
-/** Puts a label where its line is farthest from its neighbours: at the end with fewer lines. */
-function label(row, [start, next]) {
-  const [along, down] = start.after.length > next.before.length ? [0.68, 0.8] : [0.32, 0.2];
-  const [x, y] = [leftOf(next) - GAP * (1 - along), start.y + (next.y - start.y) * down];
-  if (row.errors > 0 && isFailing(row)) return svg("text", { x, y: y - 6 }, `${percent(row.error_ratio)} errors`);
-  return svg("text", { x, y: y - 6 }, isFailing(row) || row.requests === 0 ? callState(row) : perSecond(row.rate));
+/** Returns the point of a line's first curve at the parameter `t`, as `outline` draws it. */
+function pointAt([start, next], t) {
+  const along = 1.5 * t * (1 - t) + t ** 3;
+  return { x: leftOf(next) - size().gap * (1 - along), y: start.y + (next.y - start.y) * t * t * (3 - 2 * t) };
 }
 
-function line(row, path, { maxRate, hasLabel }) {
+/** Gives each line a `label` where it covers no other. Failing lines choose first. */
+function placeLabels(lines) {
+  const taken = [];
+  const isFree = ({ x, y }) =>
+    taken.every((other) => Math.abs(x - other.x) >= LABEL_ROOM.x || Math.abs(y - other.y) >= LABEL_ROOM.y);
+  for (const line of lines.toReversed()) {
+    line.label = LABEL_PLACES.map((t) => pointAt(line.path, t)).find(isFree);
+    if (line.label) taken.push(line.label);
+  }
+}
+
+function labelText(row) {
+  if (row.errors > 0 && isFailing(row)) return `${percent(row.error_ratio)} errors`;
+  return isFailing(row) || row.requests === 0 ? callState(row) : perSecond(row.rate);
+}
+
+function drawLine({ row, path }, maxRate) {
   const figures = `${perSecond(row.rate)}, ${percent(row.error_ratio)} errors, p99 ${milliseconds(row.p99_ms)}`;
   const title = `${row.caller} to ${row.callee}: ${callState(row)}, ${figures}`;
   const [d, end] = [outline(path), path.at(-1)];
   return svg("a", { class: `line ${callLevel(row)}`, href: callsUrl(row), key: callsUrl(row), "aria-label": title },
     svg("title", null, title),
     svg("path", { class: "target", d }),
-    svg("path", { class: "stroke", d, "stroke-width": (1.5 + 2.5 * row.rate / (maxRate || 1)).toFixed(1) }),
-    svg("path", { class: "arrow", d: `M${leftOf(end)},${end.y}l-9,-5v10z` }),
-    (hasLabel || isFailing(row)) && label(row, path));
+    svg("path", { class: "stroke", d, "stroke-width": (1.5 + 2 * row.rate / (maxRate || 1)).toFixed(1) }),
+    svg("path", { class: "arrow", d: `M${leftOf(end)},${end.y}l-9,-5v10z` }));
 }
 
-function box(slot, service) {
+/** Labels are a layer of their own, so that no line crosses one. */
+const drawLabel = ({ row, label }) =>
+  label && svg("text", { class: `label ${callLevel(row)}`, x: label.x, y: label.y + 4 }, labelText(row));
+
+function drawBox(slot, service) {
+  const { boxWidth: width, maxChars } = size();
   const [name, isNode, side] = JSON.parse(slot.id);
   const characters = [...name];
-  const text = characters.length > MAX_LABEL_CHARS ? `${characters.slice(0, MAX_LABEL_CHARS - 1).join("")}…` : name;
+  const text = characters.length > maxChars ? `${characters.slice(0, maxChars - 1).join("")}…` : name;
   // A box of several services, or of another datacenter, leads to the first name.
   const url = isNode ? href("node", name) : href("traffic", name.split(/, |@/)[0]);
   const kind = isNode ? "node" : name === service && !side ? "focus" : "";
   const [x, title] = [leftOf(slot), isNode ? `node ${name}` : name];
   return svg("a", { class: `vertex ${kind}`, href: url, "aria-label": title },
     svg("title", null, title),
-    svg("rect", { x, y: slot.y - BOX_HEIGHT / 2, width: BOX_WIDTH, height: BOX_HEIGHT, rx: isNode ? 2 : 8 }),
-    svg("text", { x: x + BOX_WIDTH / 2, y: slot.y + 4.5 }, text));
+    svg("rect", { x, y: slot.y - BOX_HEIGHT / 2, width, height: BOX_HEIGHT, rx: isNode ? 2 : 8 }),
+    svg("text", { x: x + width / 2, y: slot.y + 4.5 }, text));
 }
 
 /**
@@ -115,14 +136,16 @@ export function callMap(calls, service) {
   // By name, so that the boxes stay in place while the rates change.
   lines.sort((a, b) => (a.from + a.to).localeCompare(b.from + b.to));
   const { boxes, paths, columns, height } = layOut(lines);
-  const width = leftOf({ column: columns }) - GAP + MARGIN;
-  const style = { maxRate: Math.max(...lines.map(({ row }) => row.rate)), hasLabel: lines.length <= MAX_LABELLED };
+  const width = leftOf({ column: columns }) - size().gap + MARGIN;
+  const maxRate = Math.max(...lines.map(({ row }) => row.rate));
   // Failing lines are drawn last, over the others.
-  const drawn = [false, true].flatMap((fails) =>
-    lines.map(({ row }, at) => isFailing(row) === fails && line(row, paths[at], style)));
+  const placed = lines.map(({ row }, at) => ({ row, path: paths[at] }))
+    .sort((a, b) => Number(isFailing(a.row)) - Number(isFailing(b.row)));
+  if (size().hasLabels) placeLabels(placed);
   const map = h("div", { class: "scroll call-map", tabindex: 0, role: "group", "aria-label": "Map of calls" },
     svg("svg", { width, height, viewBox: `0 0 ${width} ${height}` },
-      svg("g", null, drawn),
-      svg("g", null, boxes.map((slot) => box(slot, service)))));
+      svg("g", null, placed.map((line) => drawLine(line, maxRate))),
+      svg("g", { "aria-hidden": "true" }, placed.map(drawLabel)),
+      svg("g", null, boxes.map((slot) => drawBox(slot, service)))));
   return { map, note };
 }

@@ -4,9 +4,9 @@
 /** @typedef {{from: string, to: string}} Edge */
 /** @typedef {{id?: string, column: number, height: number, y: number, before: Slot[], after: Slot[]}} Slot */
 
-const BOX_SLOT = 52;
+const BOX_SLOT = 64;
 /** A line that skips a column gets a slot in it, so that it passes between the boxes. */
-const LINE_SLOT = 22;
+const LINE_SLOT = 30;
 const SWEEPS = 4;
 /** Ends the ID of a box that repeats another, at the end of a cycle. */
 const COPY = "\n";

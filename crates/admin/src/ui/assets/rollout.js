@@ -1,22 +1,23 @@
 // The rendered files of all agents: how many have the current version, and why the others do not.
 
-import { number } from "./format.js";
+import { h } from "./dom.js";
+import { number, plural } from "./format.js";
 import { toText } from "./key-bytes.js";
 import { serverOnly } from "./permissions.js";
 import { href } from "./route.js";
 import { remora } from "./shell.js";
-import { AGENT_COLUMNS, hiddenAgents, missingAgents, omissionNote, withSurvey } from "./survey.js";
+import { AGENT_COLUMNS, countUnknown, hiddenAgents, missingAgents, omissionNote, withSurvey } from "./survey.js";
 import { table } from "./table.js";
 import { badge, banner, card, command, healthBar, link, mono, muted, padded, pageHeader } from "./widgets.js";
 
 /** @typedef {import("./dom.js").Content} Content */
 
 /** A file is known to be current only if every agent has answered: any other may have it too. */
-function stateBadge({ pending, failed }, { unreachable, not_reported }) {
+function stateBadge({ pending, failed }, agents) {
   if (failed > 0) return badge("critical", `${number(failed)} failed`);
   if (pending > 0) return badge("warning", `${number(pending)} pending`);
-  const unknown = unreachable + not_reported;
-  return unknown > 0 ? badge("neutral", `${number(unknown)} unknown`) : badge("passing", "current");
+  const unknown = countUnknown(agents);
+  return unknown > 0 ? badge("neutral", `${plural(unknown, "agent")} unknown`) : badge("passing", "current");
 }
 
 const fileTable = ({ files, agents }, empty) =>
@@ -36,15 +37,18 @@ const fileTable = ({ files, agents }, empty) =>
         cell: ({ file, uses_key }) =>
           [link(href("rollout", file), mono(file)), uses_key === false && muted(" may use this key")],
       },
-      { title: "Status", sort: ({ failed, pending }) => -2 * Math.sign(failed) - Math.sign(pending), cell: (row) => stateBadge(row, agents) },
+      {
+        title: "Status",
+        sort: ({ failed, pending }) => (failed > 0 ? 0 : pending > 0 ? 1 : 2),
+        cell: (row) => stateBadge(row, agents),
+      },
       {
         title: "Current",
         kind: "nowrap",
         sort: ({ current }) => current,
-        cell: ({ current, pending, failed }) => [
+        cell: ({ current, pending, failed }) => h("span", { class: "share" },
           healthBar({ passing: current, warning: pending, critical: failed }),
-          ` ${number(current)} of ${number(current + pending + failed)} agents`,
-        ],
+          `${number(current)} of ${plural(current + pending + failed, "agent")}`),
       },
     ],
   });

@@ -13,8 +13,8 @@ const LEVELS = {
   failed: "critical",
   unreachable: "warning",
   not_reported: "neutral",
-  pending: "warning",
   stopped: "neutral",
+  pending: "warning",
 };
 
 /** The server asks for longer pauses in a larger cluster. */
@@ -58,9 +58,13 @@ export const AGENT_COLUMNS = [
   { title: "Cause", kind: "wide", cell: ({ cause }) => cause },
 ];
 
+/** @type {(agents: Object) => number} The agents that have not answered. */
+export const countUnknown = ({ unreachable, not_reported, stopped }) => unreachable + not_reported + stopped;
+
 /** @type {(agents: Object, nouns: string) => Content} Lists the agents whose `nouns` are unknown. */
-export function missingAgents({ missing, unreachable, not_reported, stopped }, nouns) {
-  const omitted = unreachable + not_reported + stopped - missing.length;
+export function missingAgents(agents, nouns) {
+  const { missing } = agents;
+  const omitted = countUnknown(agents) - missing.length;
   const note = [`Their ${nouns} are unknown. `, omissionNote(omitted)];
   return missing.length > 0 && card({ title: "Agents without an answer", note },
     table({ id: "missing", noun: "agent", rows: missing, key: ({ node }) => node, columns: AGENT_COLUMNS }));
