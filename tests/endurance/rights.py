@@ -49,7 +49,7 @@ def start(cluster, role, edge_rules=None):
         "templates": [template],
     }
     if role == "server":
-        config["upstreams"].append({"service": MARKER, "listen": "127.0.0.1:9001"})
+        config["upstreams"].append({"service": "db", "listen": "127.0.0.1:9001"})
     cluster.add_servers(1, config if role == "server" else None)
     (server,) = cluster.start_servers()
     if role == "server":
@@ -182,6 +182,10 @@ def check_rows(role):
         for path in ("/status/dns/web", "/v1/health/service/web", "/v1/kv/app/?keys"):
             if len(agent.must("GET", path, token=tokens["an instance"]).json()) != 1:
                 faults.append(f"{path} does not have exactly the visible row")
+        if role == "server":
+            traffic = agent.must("GET", "/status/cluster/traffic", token=tokens["an instance"]).json()
+            if [(it["caller"], it["callee"]) for it in traffic["calls"]] != [("web", "web")]:
+                faults.append(f"the traffic does not have exactly the visible calls: {traffic}")
         agent.must("PUT", "/v1/agent/check/register", {"Name": "covert-node", "TTL": "1h"})
         for path in ("/v1/agent/health/service/id/web", "/v1/agent/health/service/name/web"):
             if has_marker(agent.call("GET", path, token=tokens["a service"]).text):

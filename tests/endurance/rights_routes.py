@@ -86,7 +86,7 @@ ROWS = [
 # Likewise, but only at a server. `rights.check_rows` adds an agent whose upstreams and files have the word.
 SERVER_ROWS = [
     "/status/cluster/traffic",
-    "/status/cluster/traffic?service=covert",
+    "/status/cluster/traffic?service=web",
     "/status/cluster/calls?caller=covert-agent&callee=web",
     "/status/cluster/calls?caller=db,%20web&callee=web",
     "/status/cluster/files",

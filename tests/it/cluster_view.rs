@@ -190,7 +190,7 @@ fn an_edge_with_policies_confirms_writes_that_it_never_receives() {
     let hidden = run(&partial, "remora files --wait 60s");
     assert_has(&hidden, &["ACLs hide some agents", "exit 1"]);
     assert!(!hidden.contains("color"), "{hidden}");
-    assert_has(&run(&agents.app, "remora files"), &["Permission denied", "exit 1"]);
+    assert_has(&run(&agents.app, "remora files"), &["permission denied", "exit 1"]);
     // Whoever may not read a file's keys cannot learn which they are.
     let other = token_for("other", &(observer + &read("key_prefix \"db/\"")));
     let of_key = |token: &str, key: &str| {
@@ -205,6 +205,37 @@ fn an_edge_with_policies_confirms_writes_that_it_never_receives() {
     let failed = run(&agents.manager, "remora kv put web/color bad && remora files --wait 60s");
     assert_has(&failed, &["failed reload failed"]);
     assert_has(&run(&other, "remora files"), &["failed the cause needs service:read"]);
+}
+
+#[test]
+fn an_edge_with_a_token_waits_for_its_reload_slot() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = "reloads: { app: { command: [cp, DIR/color, DIR/loaded], slots: 1 } }\n\
+                  templates: [{ contents: \"{{ key('web/color') }}\", destination: DIR/color, reload: app }]"
+        .replace("DIR", dir.path().to_str().unwrap());
+    let agents =
+        RestrictedCluster::start_with(|spec| if spec.server { spec } else { spec.with(&config) });
+    let rules =
+        r#"key_prefix "web/" { policy = "read" } key_prefix "remora/reload/" { policy = "write" }"#;
+    let token = json!({ "Token": agents.app }).to_string();
+    agents.set_rules(rules);
+    let edge = agents.edge.client().with_token(&agents.manager);
+    assert_eq!(edge.put("/v1/agent/token/default", token).unwrap().status, 200);
+    let run = |script: &str| {
+        run_ok(&agents.server, &format!("export REMORA_TOKEN={}; {script}", agents.manager))
+    };
+    run("remora files --wait 60s");
+
+    let while_locked = "remora kv put web/color red; \
+        timeout 20 sh -c 'until test $(remora kv ls remora/reload/app/ | wc -l) = 2; do sleep 0.1; done' \
+        && remora files";
+    fs::write(agents.server.path("locked.sh"), while_locked).unwrap();
+    assert_has(
+        &run("remora lock remora/reload/app -- sh locked.sh"),
+        &["pending waiting for its reload"],
+    );
+    run("remora files --wait 60s");
+    assert_eq!(loaded(&dir), "red");
 }
 
 #[test]
@@ -224,9 +255,10 @@ fn a_server_shows_the_problem_of_another_server_until_it_is_repaired() {
             if parts.iter().all(|part| page.contains(part)) { Ok(()) } else { Err(page) }
         });
     };
-    await_status(&["PASSING", "exit 0"]);
+    // The first server has no join list, which is a warning.
+    await_status(&["WARNING", "exit 1"]);
     run_ok(first, "remora kv put n 0");
     await_status(&[&format!("CRITICAL  File {}: on {name}: ", file.display()), "exit 2"]);
     run_ok(first, "remora kv put n 1");
-    await_status(&["PASSING", "exit 0"]);
+    await_status(&["WARNING", "exit 1"]);
 }

@@ -112,6 +112,6 @@ fn an_agent_of_an_older_release_is_diagnosed_by_the_command() {
         }
     });
     let page = run(paths::program(), &["status", "--http-addr", &loopback.http()]).unwrap();
-    assert!(page.starts_with("CRITICAL  Node e1 is unreachable"), "{page}");
-    assert!(page.contains("service web: no healthy instance"), "{page}");
+    assert!(page.starts_with("CRITICAL  Service web: no healthy instance"), "{page}");
+    assert!(page.contains("node e1: edge is unreachable"), "{page}");
 }

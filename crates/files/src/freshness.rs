@@ -23,7 +23,7 @@ pub(super) struct Freshness(Arc<Mutex<Record>>);
 
 /// One run of a file's job.
 pub(super) struct Run {
-    /// Of the state that it has read.
+    /// Of the state that it has read, or of a later one that is known to give the same result.
     pub(super) position: Position,
     pub(super) reads_keys: bool,
     /// From before that state was read. `None` until all that the run has read is subscribed to.
@@ -52,10 +52,9 @@ struct Record {
 }
 
 impl Run {
-    /// Returns the writes that this run stands for, if the agent has those up to `now`.
-    fn covers(&self, now: Position) -> Position {
-        let position = if self.is_unchanged() { now } else { self.position };
-        if self.reads_keys { position } else { position.without_keys() }
+    /// Returns the writes that this run stands for.
+    fn covers(&self) -> Position {
+        if self.reads_keys { self.position } else { self.position.without_keys() }
     }
 
     fn is_unchanged(&self) -> bool {
@@ -69,7 +68,7 @@ impl Freshness {
         let mut record = self.0.lock();
         record.written.number += u64::from(needs_reload);
         if run.outdated.is_none() {
-            record.written.position = run.covers(run.position);
+            record.written.position = run.covers();
         }
         record.run = Some(run);
     }
@@ -108,9 +107,10 @@ impl Freshness {
     /// Returns the progress of a file whose agent has the writes up to `now`, and the files that its
     /// template has read.
     pub(super) fn progress(&self, now: Position) -> (FileProgress, ReadFiles) {
-        let record = self.0.lock();
+        let mut record = self.0.lock();
+        record.advance(now);
         match &record.run {
-            Some(run) => (record.progress(run, now), run.files.clone()),
+            Some(run) => (record.progress(run), run.files.clone()),
             None => {
                 let waiting = "waiting for its first rendering".to_owned();
                 (FileProgress { waiting, ..FileProgress::default() }, ReadFiles::default())
@@ -120,9 +120,22 @@ impl Freshness {
 }
 
 impl Record {
-    fn progress(&self, run: &Run, now: Position) -> FileProgress {
-        let covered = run.covers(now);
-        let on_disk = if run.outdated.is_none() { covered } else { self.written.position };
+    /// Remembers that the last run stands for `now`, so that a later write does not take that back.
+    fn advance(&mut self, now: Position) {
+        let Some(run) = self.run.as_mut().filter(|run| run.is_unchanged()) else { return };
+        if now.includes(run.position) {
+            run.position = now;
+        }
+        if run.outdated.is_none() {
+            self.written.position = run.covers();
+            if self.reloaded.number == self.written.number {
+                self.reloaded.position = self.written.position;
+            }
+        }
+    }
+
+    fn progress(&self, run: &Run) -> FileProgress {
+        let (covered, on_disk) = (run.covers(), self.written.position);
         let is_reloaded = self.reloaded.number == self.written.number;
 
         let failure = match (&run.outdated, &self.reload_failure) {

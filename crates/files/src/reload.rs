@@ -56,6 +56,9 @@ pub(super) struct Reload {
     changed: Mutex<ChangedFiles>,
     demand: watch::Sender<Demand>,
     progress: watch::Sender<Progress>,
+    /// Held by its task, and shared with the reload that replaces it after a change of the config.
+    /// If their runs overlapped, the app could end up with the older text.
+    running: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -92,7 +95,9 @@ impl Reloads {
         pending: PendingReload,
         freshness: Freshness,
     ) -> ReloadHandle {
-        self.by_spec.retain(|_, reload| reload.demand.borrow().files > 0);
+        self.by_spec.retain(|_, reload| {
+            reload.demand.borrow().files > 0 || reload.running.try_lock().is_err()
+        });
         let known = self.by_spec.get(spec).filter(|reload| reload.add_file());
         let reload = known.cloned().unwrap_or_else(|| self.start(spec));
         let (rollback, rollbacks) = mpsc::channel(1);
@@ -107,6 +112,7 @@ impl Reloads {
             changed: Mutex::default(),
             demand: watch::Sender::new(Demand { files: 1, requests: 0 }),
             progress: self.progress.clone(),
+            running: self.by_spec.get(spec).map(|old| old.running.clone()).unwrap_or_default(),
         });
         self.by_spec.insert(spec.clone(), reload.clone());
         let task = ReloadTask {
@@ -213,6 +219,7 @@ struct ReloadTask {
 
 impl ReloadTask {
     async fn run(mut self) {
+        let _running = self.reload.running.clone().lock_owned().await;
         self.run_on_request().await;
         self.status_board.clear(&self.subject);
         let requests = self.reload.demand.borrow().requests;

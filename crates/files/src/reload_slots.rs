@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use remora_cluster::{Cluster, Consistency, KeepAlive, OwnToken, TtlStatus};
+use remora_cluster::{Cluster, Consistency, Credential, KeepAlive, OwnToken, TtlStatus};
 use remora_lifecycle::rng;
 use remora_model::{KeyRange, LeaseId, lease_of_lock_key, lock_key};
 use remora_state::{Command, Key, NotHeld, Outcome, Put, State, Topic};
@@ -59,16 +59,17 @@ pub(super) async fn acquire(
     let mut lost_since = None;
     loop {
         let error = match Slot::enter(cluster, slots).await {
-            Ok(slot) => {
-                lost_since = None;
-                match slot.reach_front(slots, &waiting).await {
-                    Ok(()) => return Some(slot),
-                    Err(error) => {
-                        slot.release().await;
-                        error
+            Ok(slot) => match slot.reach_front(slots, &waiting).await {
+                Ok(()) => return Some(slot),
+                Err(error) => {
+                    // An agent whose policies hide the queue would otherwise never reload.
+                    if !matches!(error, SlotError::NotHeld(_)) {
+                        lost_since = None;
                     }
+                    slot.release().await;
+                    error
                 }
-            }
+            },
             Err(error) => error,
         };
         let error = error.to_string();
@@ -101,8 +102,11 @@ impl Slot {
     }
 
     async fn propose(&self, command: Command) -> Result<(), SlotError> {
-        let caller = self.cluster.own_token_caller(OwnToken::Default);
-        match self.cluster.propose(command.by(caller)).await? {
+        // An edge must send the token itself, because servers do not trust its word for a caller.
+        let token = self.cluster.own_token(OwnToken::Default);
+        let credential = token.map_or(Credential::Nothing, Credential::Token);
+        let requester = self.cluster.authenticate(&credential).await?;
+        match self.cluster.propose_for(&requester, command).await? {
             Outcome::Refused(refusal) => Err(SlotError::Refused(refusal)),
             _ => Ok(()),
         }

@@ -39,15 +39,15 @@ pub(super) struct Render {
 struct LastRender {
     at: Option<SystemTime>,
     reads: Reads,
-    /// Set while renderings fail. They may end before they have read all that the file depends on.
-    failure: Option<Failing>,
+    /// Set while renderings fail or wait. They may not read all that the file depends on.
+    stall: Option<Stall>,
     /// This file's share of `Progress::digest`.
     digest: u64,
     freshness: Freshness,
 }
 
-struct Failing {
-    /// Of the last rendering that has not failed, if there was one.
+struct Stall {
+    /// Of the last rendering that has succeeded, if there was one.
     earlier_reads: Option<Reads>,
 }
 
@@ -112,12 +112,12 @@ impl Renders {
 
 impl Render {
     /// Records a rendering with its dependencies.
-    pub(super) fn done(&self, topics: &BTreeSet<Topic>, state: &State, has_failed: bool) {
+    pub(super) fn done(&self, topics: &BTreeSet<Topic>, state: &State, is_outdated: bool) {
         let mut last = self.last.lock();
-        if !has_failed {
-            last.failure = None;
-        } else if last.failure.is_none() {
-            last.failure = Some(Failing { earlier_reads: last.at.map(|_| last.reads.clone()) });
+        if !is_outdated {
+            last.stall = None;
+        } else if last.stall.is_none() {
+            last.stall = Some(Stall { earlier_reads: last.at.map(|_| last.reads.clone()) });
         }
         last.reads.update(topics, state);
         last.at = Some(SystemTime::now());
@@ -127,7 +127,7 @@ impl Render {
     fn progress(&self, now: Position, max_reads: Option<usize>) -> (FileProgress, ReadFiles) {
         let last = self.last.lock();
         let (mut progress, files) = last.freshness.progress(now);
-        let earlier_reads = last.failure.as_ref().map(|failure| failure.earlier_reads.as_ref());
+        let earlier_reads = last.stall.as_ref().map(|stall| stall.earlier_reads.as_ref());
         if matches!(earlier_reads, Some(None)) {
             progress.reads_at = Position::default();
         }

@@ -199,7 +199,7 @@ impl Runner {
             if report.result.outdated().is_none() || job.writes_partially() {
                 self.record_destinations(job.destinations()).await;
             }
-            self.render.done(&report.topics, &state, matches!(report.result, RunResult::Failed(_)));
+            self.render.done(&report.topics, &state, report.result.outdated().is_some());
             let needs_reload = self.reload_handle.is_some() && (report.written > 0 || overdue);
             let mark = (report.topics == topics).then_some(mark);
             self.freshness.record_run(report.to_run(&state, mark), needs_reload);

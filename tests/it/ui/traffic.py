@@ -156,6 +156,8 @@ def controls(browser, address):
         register(address, "rack-1", "pair", instance)
     for number in range(30):
         register(address, "rack-1", "many", f"many-{number}")
+    register(address, "rack-2", "many", "many-down", {"Name": "disk", "Status": "passing"})
+    eventually(lambda: "many-down" in str(get(address, "/status/changes")))
     shows(browser, "No problems", within="h1")
     register(address, "rack-2", "many", "many-down", {"Name": "disk", "Status": "critical", "Output": HOSTILE})
     problems_and_changes(browser, address)

@@ -59,7 +59,7 @@ impl<'a> Audience<'a> {
                 None => self.explain_absence(member),
             };
             match state {
-                AgentState::Stopped if self.leaves_no_app(member) => continue,
+                _ if self.is_gone_for_good(member) => continue,
                 AgentState::Stopped => coverage.stopped += 1,
                 AgentState::Unreachable => coverage.unreachable += 1,
                 _ => coverage.not_reported += 1,
@@ -71,15 +71,16 @@ impl<'a> Audience<'a> {
     }
 
     /// A pod stops as a whole, and the Kubernetes sync has no app.
-    fn leaves_no_app(&self, member: &Member) -> bool {
+    fn is_gone_for_good(&self, member: &Member) -> bool {
+        let has_ended = self.state.has_left(member) || self.state.member(member.id).is_none();
         let node = self.state.node(member.name.as_str());
-        self.state.has_joined_by_login(member.id)
-            || node.is_some_and(|node| node.def.meta.get(SYNC_META).is_some())
+        let is_sync = node.is_some_and(|node| node.def.meta.get(SYNC_META).is_some());
+        has_ended && (is_sync || self.state.has_joined_by_login(member.id))
     }
 
     fn explain_absence(&self, member: &Member) -> (AgentState, String) {
         let (state, cause) = if self.state.member(member.id).is_none() {
-            (AgentState::Stopped, "the cluster has removed it after a long absence")
+            (AgentState::Unreachable, "the cluster has removed it after a long absence")
         } else if self.state.has_left(member) {
             (AgentState::Stopped, "it was shut down, but its apps may still run")
         } else if self.unreachable.contains(&member.id) {

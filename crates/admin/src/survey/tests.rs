@@ -131,7 +131,10 @@ fn an_agent_that_is_removed_during_a_wait_stays_missing() {
     let audience = Audience::new(&state, &Caller::Nobody, &unreachable).unwrap();
     for (position, expected) in [(before, 1), (state.position(), 0)] {
         let selection = Selection { position: Some(position), ..Default::default() };
-        assert_eq!(files::summarize(&audience, &results(&[]), selection).agents.stopped, expected);
+        assert_eq!(
+            files::summarize(&audience, &results(&[]), selection).agents.unreachable,
+            expected
+        );
     }
 }
 

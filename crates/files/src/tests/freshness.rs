@@ -6,7 +6,7 @@ use remora_admin_api::{FileProgress, ReadScope};
 use remora_model::Position;
 
 use super::{World, reload, shell, until};
-use crate::{Files, ReloadSpec, Wait};
+use crate::{Config, Files, ReloadSpec, Wait};
 
 const VALUE: &str = "{{ key(\"k\") }}";
 
@@ -42,7 +42,7 @@ async fn a_file_has_a_write_at_once_unless_it_reads_the_key() {
     assert!(live().includes(unrelated));
     // The file's task has not even seen this change yet.
     let related = write(&world, "k", "1").await;
-    assert!(!live().includes(related) && live().includes(first));
+    assert!(!live().includes(related) && live().includes(unrelated));
     files.renders().render(&world.path("out").display().to_string());
     until("the second rendering", || live().includes(related)).await;
     assert_eq!(world.read("out"), "1");
@@ -106,14 +106,21 @@ async fn every_failure_is_reported_without_values_until_a_write_repairs_it() {
 async fn a_file_that_reads_another_has_a_write_only_after_both() {
     let world = World::new();
     world.put("k", "0").await;
-    let mut outer = world.template(&format!("{{{{ file {:?} }}}}", world.path("z-inner")), "outer");
+    let mut outer = world.template(
+        &format!("{{{{ file {:?} }}}},{{{{ key `k` }}}}", world.path("z-inner")),
+        "outer",
+    );
     outer.syntax.engine = remora_render::Engine::ConsulTemplate;
+    let (file, loaded) = (world.path("outer"), world.path("loaded"));
+    let script =
+        format!("text=$(cat {}); sleep 0.2; printf $text > {}", file.display(), loaded.display());
+    outer.reload = Some(reload(shell(&script)));
     let files = world.start(vec![world.template(VALUE, "z-inner"), outer], vec![]);
     for value in ["1", "2"] {
         let written = write(&world, "k", value).await;
         let outer = || progress(&world, &files, "outer");
         until("it is current", || outer().live.includes(written)).await;
-        assert_eq!(world.read("outer"), value);
+        assert_eq!(world.read("loaded"), format!("{value},{value}"));
         assert!(!outer().reads_at.includes(written), "its own reads are not all that it uses");
     }
 }
@@ -176,4 +183,37 @@ async fn a_directory_that_lacks_a_key_has_failed() {
     let refused = write(&world, "p/a/b", "1").await;
     until("it has failed", || current().failure.is_some()).await;
     assert!(!current().live.includes(refused));
+}
+
+#[tokio::test]
+async fn a_file_that_waits_for_a_key_keeps_its_earlier_reads() {
+    let world = World::new();
+    world.put("flag", "on").await;
+    world.put("k", "0").await;
+    let text = "{% if key('flag') == 'on' %}{{ key('k') }}{% endif %}";
+    let files = world.start(vec![world.template(text, "out")], vec![]);
+    world.rendered().await;
+    world.delete("flag").await;
+    until("it waits", || progress(&world, &files, "out").waiting.contains("flag")).await;
+    assert!(progress(&world, &files, "out").reads.iter().any(|it| it.name == "k"));
+}
+
+#[tokio::test]
+async fn a_changed_config_does_not_reload_beside_the_previous_one() {
+    let world = World::new();
+    let (lock, log) = (world.path("lock"), world.path("log"));
+    let (lock, log) = (lock.display(), log.display());
+    let script =
+        format!("mkdir {lock} || echo overlap >> {log}; echo run >> {log}; sleep 1; rmdir {lock}");
+    let template = |text: &str| {
+        let mut template = world.template(text, "out");
+        template.reload = Some(reload(shell(&script)));
+        template
+    };
+    let mut files = world.start(vec![template("old")], vec![]);
+    until("the first reload runs", || world.lines_of("log") == 1).await;
+    files.update(&Config { templates: vec![template("new")], ..Config::default() }).await.unwrap();
+    let now = world.cluster.snapshot().position();
+    until("it is current", || progress(&world, &files, "out").live.includes(now)).await;
+    assert_eq!(world.read("log"), "run\nrun\n");
 }
