@@ -25,9 +25,7 @@ pub(super) fn combine(files: Vec<(FileProgress, ReadFiles)>) -> Vec<FileProgress
             // A destination may be a directory.
             let source = destinations.iter().position(|it| path.starts_with(it));
             if let Some(source) = source.filter(|source| *source != reader) {
-                // The metadata is of the last run. It says nothing about a text before that.
-                let is_settled = is_unchanged && all[reader].waiting.is_empty();
-                links.push((reader, source, is_settled));
+                links.push((reader, source, is_unchanged));
                 all[reader].reads_at = Position::default();
             }
         }
@@ -35,8 +33,8 @@ pub(super) fn combine(files: Vec<(FileProgress, ReadFiles)>) -> Vec<FileProgress
     // Each round carries a position at least one link further along a chain.
     let mut has_lowered = true;
     while std::mem::take(&mut has_lowered) {
-        for &(reader, source, is_settled) in &links {
-            let limit = if is_settled { all[source].live } else { Position::default() };
+        for &(reader, source, is_unchanged) in &links {
+            let limit = if is_unchanged { all[source].live } else { Position::default() };
             let reader = &mut all[reader];
             if !limit.includes(reader.live) {
                 reader.live = reader.live.common(limit);

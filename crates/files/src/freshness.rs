@@ -33,11 +33,13 @@ pub(super) struct Run {
 }
 
 /// A text on the disk.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct Version {
     /// The number of changes so far that have needed a reload.
     number: u64,
     position: Position,
+    /// The files from which it was rendered.
+    files: ReadFiles,
 }
 
 #[derive(Default)]
@@ -69,6 +71,7 @@ impl Freshness {
         record.written.number += u64::from(needs_reload);
         if run.outdated.is_none() {
             record.written.position = run.covers();
+            record.written.files = run.files.clone();
         }
         record.run = Some(run);
     }
@@ -93,24 +96,24 @@ impl Freshness {
 
     pub(super) fn begin_reload(&self) {
         let mut record = self.0.lock();
-        record.reloading = record.written;
+        record.reloading = record.written.clone();
     }
 
     pub(super) fn end_reload(&self, failure: Option<Message>) {
         let mut record = self.0.lock();
         if failure.is_none() {
-            record.reloaded = record.reloading;
+            record.reloaded = record.reloading.clone();
         }
-        record.reload_failure = failure.map(|message| (record.reloading, message));
+        record.reload_failure = failure.map(|message| (record.reloading.clone(), message));
     }
 
     /// Returns the progress of a file whose agent has the writes up to `now`, and the files that its
-    /// template has read.
+    /// template has read, as they were for the text that the app has.
     pub(super) fn progress(&self, now: Position) -> (FileProgress, ReadFiles) {
         let mut record = self.0.lock();
         record.advance(now);
         match &record.run {
-            Some(run) => (record.progress(run), run.files.clone()),
+            Some(run) => (record.progress(run), record.live().files.merged_with(&run.files)),
             None => {
                 let waiting = "waiting for its first rendering".to_owned();
                 (FileProgress { waiting, ..FileProgress::default() }, ReadFiles::default())
@@ -129,9 +132,14 @@ impl Record {
         if run.outdated.is_none() {
             self.written.position = run.covers();
             if self.reloaded.number == self.written.number {
-                self.reloaded.position = self.written.position;
+                self.reloaded = self.written.clone();
             }
         }
+    }
+
+    /// Returns the version that the app has.
+    fn live(&self) -> &Version {
+        if self.reloaded.number == self.written.number { &self.written } else { &self.reloaded }
     }
 
     fn progress(&self, run: &Run) -> FileProgress {
@@ -156,7 +164,7 @@ impl Record {
             None => "waiting for its reload".to_owned(),
         };
         FileProgress {
-            live: if is_reloaded { on_disk } else { self.reloaded.position },
+            live: self.live().position,
             failure: failure
                 .map(|(position, message)| FileFailure { position, cause: message.to_string() }),
             waiting,

@@ -178,6 +178,11 @@ impl ReadFiles {
         self.0.is_empty()
     }
 
+    /// Returns these files, and those that only `other` has.
+    pub(super) fn merged_with(&self, other: &ReadFiles) -> ReadFiles {
+        ReadFiles(other.0.clone().into_iter().chain(self.0.clone()).collect())
+    }
+
     /// Returns each file, and whether it is still as it was read.
     pub(super) fn examine(&self) -> impl Iterator<Item = (&Path, bool)> {
         self.0.iter().map(|(path, stamp)| (path.as_path(), FileStamp::of_content(path) == *stamp))

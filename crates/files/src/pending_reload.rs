@@ -42,6 +42,11 @@ impl PendingReload {
         PendingReload { beside, fallback: scratch_dir.join(name_of(directory)), rollback: None }
     }
 
+    /// Returns the same mark in a form that is equal for all configurations of its file.
+    pub(super) fn without_rollback(&self) -> PendingReload {
+        PendingReload { rollback: None, ..self.clone() }
+    }
+
     /// Creates the mark. Called before the file changes. Without a mark, a crash between the change
     /// and the reload loses the reload. Such a failure is logged at debug level, once per write. An
     /// old text that cannot be kept for a rollback is an error.

@@ -1,8 +1,8 @@
 //! Runs reloads: once for files that change together, within their rate limits, and with retries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -33,6 +33,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The reloads in use. Files with equal settings share one entry.
 pub(super) struct Reloads {
     by_spec: BTreeMap<ReloadSpec, Arc<Reload>>,
+    destinations: BTreeMap<PendingReload, Arc<Destination>>,
     cluster: Cluster,
     context: TaskContext,
     file_metrics: FileMetrics,
@@ -42,8 +43,27 @@ pub(super) struct Reloads {
 /// Changed files that wait for a run.
 type ChangedFiles = BTreeMap<PendingReload, ChangedFile>;
 
+/// What all configurations of one file share. After a change of the config, the reload of the
+/// previous one may still run.
+#[derive(Default)]
+struct Destination {
+    /// Held during a run. If two overlapped, the app could end up with the older text.
+    running: tokio::sync::Mutex<()>,
+    /// Rises with each request and each new configuration.
+    generation: AtomicU64,
+}
+
+impl Destination {
+    fn next_generation(&self) -> u64 {
+        self.generation.fetch_add(1, Ordering::Relaxed) + 1
+    }
+}
+
 #[derive(Clone)]
 struct ChangedFile {
+    destination: Arc<Destination>,
+    /// That of the destination at the time of the request.
+    generation: u64,
     rollback: mpsc::Sender<Rollback>,
     freshness: Freshness,
 }
@@ -56,9 +76,6 @@ pub(super) struct Reload {
     changed: Mutex<ChangedFiles>,
     demand: watch::Sender<Demand>,
     progress: watch::Sender<Progress>,
-    /// Held by its task, and shared with the reload that replaces it after a change of the config.
-    /// If their runs overlapped, the app could end up with the older text.
-    running: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -85,7 +102,8 @@ impl Reloads {
         file_metrics: FileMetrics,
         progress: watch::Sender<Progress>,
     ) -> Reloads {
-        Reloads { by_spec: BTreeMap::new(), cluster, context, file_metrics, progress }
+        let (by_spec, destinations) = Default::default();
+        Reloads { by_spec, destinations, cluster, context, file_metrics, progress }
     }
 
     /// Returns the reload handle of a file.
@@ -95,13 +113,14 @@ impl Reloads {
         pending: PendingReload,
         freshness: Freshness,
     ) -> ReloadHandle {
-        self.by_spec.retain(|_, reload| {
-            reload.demand.borrow().files > 0 || reload.running.try_lock().is_err()
-        });
+        self.by_spec.retain(|_, reload| reload.demand.borrow().files > 0);
+        self.destinations.retain(|_, destination| Arc::strong_count(destination) > 1);
         let known = self.by_spec.get(spec).filter(|reload| reload.add_file());
         let reload = known.cloned().unwrap_or_else(|| self.start(spec));
         let (rollback, rollbacks) = mpsc::channel(1);
-        let file = ChangedFile { rollback, freshness };
+        let destination = self.destinations.entry(pending.without_rollback()).or_default().clone();
+        let generation = destination.next_generation();
+        let file = ChangedFile { destination, generation, rollback, freshness };
         ReloadHandle { reload, pending, last_request: 0, file, rollbacks }
     }
 
@@ -112,7 +131,6 @@ impl Reloads {
             changed: Mutex::default(),
             demand: watch::Sender::new(Demand { files: 1, requests: 0 }),
             progress: self.progress.clone(),
-            running: self.by_spec.get(spec).map(|old| old.running.clone()).unwrap_or_default(),
         });
         self.by_spec.insert(spec.clone(), reload.clone());
         let task = ReloadTask {
@@ -142,6 +160,7 @@ impl ReloadHandle {
     /// Requests a reload after the file has changed. The mark is removed once the reload has
     /// succeeded.
     pub(super) fn request(&mut self) {
+        self.file.generation = self.file.destination.next_generation();
         self.reload.changed.lock().insert(self.pending.clone(), self.file.clone());
         self.last_request = self.reload.request();
     }
@@ -219,7 +238,6 @@ struct ReloadTask {
 
 impl ReloadTask {
     async fn run(mut self) {
-        let _running = self.reload.running.clone().lock_owned().await;
         self.run_on_request().await;
         self.status_board.clear(&self.subject);
         let requests = self.reload.demand.borrow().requests;
@@ -293,7 +311,7 @@ impl ReloadTask {
             self.finish(handled);
             let Err(error) = ended else {
                 backoff.reset();
-                self.settle(changed).await;
+                settle(changed).await;
                 continue;
             };
             let delay = backoff.next_delay();
@@ -339,6 +357,11 @@ impl ReloadTask {
     /// Runs the action. If it fails and the old files can be brought back, it runs again for them.
     async fn attempt(&self, changed: &ChangedFiles, handled: u64) -> Result<(), CommandError> {
         let spec = &self.reload.spec;
+        // All tasks lock in the order of the paths, so they cannot deadlock.
+        let mut locks = Vec::new();
+        for file in changed.values() {
+            locks.push(file.destination.running.lock().await);
+        }
         let mut ended = self.act().await;
         if let Err(error) = &ended
             && spec.rollback
@@ -367,14 +390,16 @@ impl ReloadTask {
         }
         ended
     }
+}
 
-    /// Removes the marks of a successful reload. A file that changed during the run keeps its mark.
-    async fn settle(&self, changed: ChangedFiles) {
-        let again: BTreeSet<PendingReload> = self.reload.changed.lock().keys().cloned().collect();
-        let settled = changed.into_keys().filter(move |pending| !again.contains(pending));
-        // The result does not matter: `settle` logs a failure, and the runtime logs a panic.
-        let _ = run_blocking(move || settled.for_each(|pending| pending.settle())).await;
-    }
+/// Removes the marks of a successful reload. A file whose text or configuration has changed since its
+/// request keeps its mark.
+async fn settle(changed: ChangedFiles) {
+    let settled = changed
+        .into_iter()
+        .filter(|(_, file)| file.generation == file.destination.generation.load(Ordering::Relaxed));
+    // The result does not matter: `settle` logs a failure, and the runtime logs a panic.
+    let _ = run_blocking(move || settled.for_each(|(pending, _)| pending.settle())).await;
 }
 
 /// Requests a rollback of all changed files. Returns whether any file was restored.

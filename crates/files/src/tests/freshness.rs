@@ -199,21 +199,62 @@ async fn a_file_that_waits_for_a_key_keeps_its_earlier_reads() {
 }
 
 #[tokio::test]
-async fn a_changed_config_does_not_reload_beside_the_previous_one() {
+async fn the_reload_of_a_previous_config_neither_overlaps_nor_removes_the_mark() {
+    for new_timeout in [30, 40] {
+        let world = World::new();
+        let (lock, log, flag) = (world.path("lock"), world.path("log"), world.path("flag"));
+        let (lock, log, flag) = (lock.display(), log.display(), flag.display());
+        let script = format!(
+            "mkdir {lock} || echo overlap >> {log}; echo run >> {log}; \
+             until rm {flag}; do sleep 0.01; done; rmdir {lock}"
+        );
+        let template = |text: &str, timeout| {
+            let mut template = world.template(text, "out");
+            let timeout = Duration::from_secs(timeout);
+            template.reload = Some(ReloadSpec { timeout, ..reload(shell(&script)) });
+            template
+        };
+        let mut files = world.start(vec![template("old", 30)], vec![]);
+        until("the first reload runs", || world.lines_of("log") == 1).await;
+        let config = Config { templates: vec![template("new", new_timeout)], ..Config::default() };
+        files.update(&config).await.unwrap();
+        let current = || progress(&world, &files, "out");
+        until("it is written", || current().waiting == "waiting for its reload").await;
+
+        world.write("flag", "");
+        until("the second reload runs", || world.lines_of("log") >= 2).await;
+        let mark = world.path(".out.remora-reload");
+        assert!(mark.exists());
+        world.write("flag", "");
+        until("it has succeeded", || !mark.exists()).await;
+        assert!(current().live.includes(world.cluster.snapshot().position()));
+        assert_eq!(world.read("log"), "run\nrun\n");
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_reads_another_keeps_a_write_while_a_later_one_is_reloaded() {
     let world = World::new();
-    let (lock, log) = (world.path("lock"), world.path("log"));
-    let (lock, log) = (lock.display(), log.display());
-    let script =
-        format!("mkdir {lock} || echo overlap >> {log}; echo run >> {log}; sleep 1; rmdir {lock}");
-    let template = |text: &str| {
-        let mut template = world.template(text, "out");
-        template.reload = Some(reload(shell(&script)));
-        template
-    };
-    let mut files = world.start(vec![template("old")], vec![]);
+    world.put("k", "0").await;
+    let first = write(&world, "other", "0").await;
+    let text = format!("{{{{ file {:?} }}}},{{{{ key `other` }}}}", world.path("inner"));
+    let mut outer = world.template(&text, "outer");
+    outer.syntax.engine = remora_render::Engine::ConsulTemplate;
+    outer.reload = Some(reload_after(&world, "flag"));
+    let files = world.start(vec![world.template(VALUE, "inner"), outer], vec![]);
+    let live = || progress(&world, &files, "outer").live;
     until("the first reload runs", || world.lines_of("log") == 1).await;
-    files.update(&Config { templates: vec![template("new")], ..Config::default() }).await.unwrap();
-    let now = world.cluster.snapshot().position();
-    until("it is current", || progress(&world, &files, "out").live.includes(now)).await;
-    assert_eq!(world.read("log"), "run\nrun\n");
+    let second = write(&world, "other", "1").await;
+    until("the file changes again", || world.read("outer") == "0,1").await;
+    world.write("flag", "");
+    until("the second reload runs", || world.lines_of("log") == 2).await;
+    assert!(live().includes(first) && !live().includes(second));
+
+    let third = write(&world, "k", "1").await;
+    until("the file has the new text of the other", || world.read("outer") == "1,1").await;
+    world.write("flag", "");
+    until("the third reload runs", || world.lines_of("log") == 3).await;
+    assert!(!live().includes(third));
+    world.write("flag", "");
+    until("it has succeeded", || live().includes(third)).await;
 }
