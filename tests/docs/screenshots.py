@@ -53,8 +53,8 @@ KEYS = {
 }
 DOCS = {"overview": ("", False), "services": ("services", False), "upstreams": ("upstreams", True),
         "keys": ("keys/config%2Fapi%2Fsettings.json", False), "traffic": ("traffic", False)}
-#: The table of calls is long, and the manual needs only its first rows.
-MAX_HEIGHTS = {"traffic": 765}
+#: These pages end with long tables, which the manual does not need.
+MAX_HEIGHTS = {"traffic": 800, "keys": 574}
 PAGES = ["", "services", "service/api", "nodes", "node/app-3", "node/s2", "upstreams", "keys/config%2Fapi%2F",
          "keys/config%2Fapi%2Fsettings.json", "locks", "access", "files", "log", "traffic", "traffic/checkout",
          "calls?caller=web&callee=api", "rollout"]
@@ -75,13 +75,16 @@ class App(BaseHTTPRequestHandler):
 def start_agent(agents: Fleet, number: int, name: str, config: dict[str, Any]) -> Server:
     ip = agents.ip(number)
     path = f"{agents.dir}/{name}.yaml"
-    cluster = {"bind": f"{ip}:8300", "join": [f"{agents.ip(0)}:8300"] if number else []}
+    cluster: dict[str, Any] = {"bind": f"{ip}:8300", "join": [f"{agents.ip(at)}:8300" for at in range(len(SERVERS))]}
+    if name in SERVERS:
+        cluster["expect"] = len(SERVERS)
     listeners = {"http": {"listen": [f"{ip}:8500"]}, "dns": {"listen": [f"{ip}:{DNS_PORT}"]}}
     with open(path, "w", encoding="utf-8") as file:
         json.dump({"node": name, "cluster": cluster, **listeners, **config}, file)
     token = agents.tokens[0 if name in SERVERS else 1]
     agent: Server = agents.add(Server([agents.remora, "agent", "-c", path], ip, path + ".log", token))
-    wait_until(name, lambda: agent.status()["leader"])
+    if name not in SERVERS[:-1]:
+        wait_until(name, agent.is_ready)
     return agent
 
 
@@ -129,8 +132,9 @@ def start_cluster(agents: Fleet) -> str:
     for number, name in enumerate(SERVERS):
         start_agent(agents, number, name, {"data_dir": f"{agents.dir}/{name}", "role": "server"}
                     | ({"upstreams": upstreams, "templates": [template]} if number == 0 else {}))
-        for key, value in KEYS.items() if number == 0 else []:
-            request(ip, "PUT", f"/v1/kv/{key}", value)
+    wait_until("the first server", lambda: request(ip, "GET", "/v1/kv/none")[0] == 404)
+    for key, value in KEYS.items():
+        request(ip, "PUT", f"/v1/kv/{key}", value)
     session = json.loads(request(ip, "PUT", "/v1/session/create", '{"Name": "nightly-report"}')[1])
     request(ip, "PUT", f"/v1/kv/locks/report?acquire={session['ID']}")
     for number, (name, names) in enumerate(APPS.items(), 10):
