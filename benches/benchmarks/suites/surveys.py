@@ -129,7 +129,8 @@ def measure_rollout(run: Run) -> Figures:
     return {**figures, Metric("`remora files --wait` after a write, s", 1): time.monotonic() - start}
 
 
+# Two cores carry about 350 of these edge processes. A larger machine can run `surveys:traffic-1000`.
 SUITE: Suite = {
-    "traffic": Workload(measure_traffic, sizes=(1000,)),
-    "rollout": Workload(measure_rollout, sizes=(1000,)),
+    "traffic": Workload(measure_traffic, sizes=(200,)),
+    "rollout": Workload(measure_rollout, sizes=(200,)),
 }
