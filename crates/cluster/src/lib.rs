@@ -63,6 +63,6 @@ pub use server::force_recovery::ForceRecovery;
 pub use server::leader::admin::AdminError;
 pub use server::leader::majority_capacity::{is_clearly_below, largest_quota};
 pub use server::problem_reports::{MAX_REPORT, REPORT_TTL};
-pub use server::surveys::Answers;
+pub use server::surveys::{Absence, Answers};
 pub use startup::start;
 pub use startup::successor::wait_for_successor;

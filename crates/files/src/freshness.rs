@@ -131,21 +131,21 @@ impl Record {
         }
         if run.outdated.is_none() {
             self.written.position = run.covers();
-            if self.reloaded.number == self.written.number {
-                self.reloaded = self.written.clone();
-            }
+            self.reloaded = self.live().clone();
         }
+    }
+
+    fn is_reloaded(&self) -> bool {
+        self.reloaded.number == self.written.number
     }
 
     /// Returns the version that the app has.
     fn live(&self) -> &Version {
-        if self.reloaded.number == self.written.number { &self.written } else { &self.reloaded }
+        if self.is_reloaded() { &self.written } else { &self.reloaded }
     }
 
     fn progress(&self, run: &Run) -> FileProgress {
         let (covered, on_disk) = (run.covers(), self.written.position);
-        let is_reloaded = self.reloaded.number == self.written.number;
-
         let failure = match (&run.outdated, &self.reload_failure) {
             (Some(Outdated { reason, obstacle: Obstacle::Failure }), _) => Some((covered, reason)),
             (_, Some((version, message))) if version.number == self.written.number => {
@@ -157,7 +157,7 @@ impl Record {
         let waiting = match &run.outdated {
             _ if !run.is_unchanged() => "waiting to be rendered".to_owned(),
             Some(outdated) => outdated.reason.to_string(),
-            None if is_reloaded => String::new(),
+            None if self.is_reloaded() => String::new(),
             None if failure.is_some() => {
                 "waiting for the next attempt of a failed reload".to_owned()
             }

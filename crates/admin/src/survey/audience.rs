@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 
 use remora_access::{Caller, Denied};
 use remora_admin_api::{AgentEntry, AgentState, Coverage};
-use remora_model::{Feature, Index, Member, NodeId, limits};
+use remora_cluster::Absence;
+use remora_model::{Index, Member, NodeId, limits};
 use remora_state::State;
 
 use super::scheduler::Results;
@@ -79,17 +80,19 @@ impl<'a> Audience<'a> {
     }
 
     fn explain_absence(&self, member: &Member) -> (AgentState, String) {
-        let (state, cause) = if self.state.member(member.id).is_none() {
-            (AgentState::Unreachable, "the cluster has removed it after a long absence")
-        } else if self.state.has_left(member) {
-            (AgentState::Stopped, "it was shut down, but its apps may still run")
-        } else if self.unreachable.contains(&member.id) {
-            (AgentState::Unreachable, "it sends no heartbeats")
-        } else if member.level < Feature::Surveys.level() {
-            let cause = format!("it runs version {}: upgrade it", member.version);
-            return (AgentState::NotReported, cause);
-        } else {
-            (AgentState::NotReported, "it has not answered in time")
+        let (state, cause) = match Absence::of(member, self.state, self.unreachable) {
+            Some(Absence::Removed) => {
+                (AgentState::Unreachable, "the cluster has removed it after a long absence")
+            }
+            Some(Absence::Stopped) => {
+                (AgentState::Stopped, "it was shut down, but its apps may still run")
+            }
+            Some(Absence::Unreachable) => (AgentState::Unreachable, "it sends no heartbeats"),
+            Some(Absence::Outdated) => {
+                let cause = format!("it runs version {}: upgrade it", member.version);
+                return (AgentState::NotReported, cause);
+            }
+            None => (AgentState::NotReported, "it has not answered in time"),
         };
         (state, cause.to_owned())
     }

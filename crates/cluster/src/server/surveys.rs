@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use remora_lifecycle::rng;
 use remora_model::{Feature, Member, NodeId, Position, Revision, limits};
+use remora_state::State;
 
 use super::Server;
 use super::liveness::liveness;
@@ -34,6 +35,30 @@ pub struct Surveys {
 /// The answers to a survey, by agent. An empty one has exceeded a limit.
 pub type Answers = BTreeMap<NodeId, Bytes>;
 
+/// Why an agent cannot answer a survey.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Absence {
+    Removed,
+    Stopped,
+    Unreachable,
+    /// Its release has no surveys.
+    Outdated,
+}
+
+impl Absence {
+    pub fn of(member: &Member, state: &State, unreachable: &BTreeSet<NodeId>) -> Option<Absence> {
+        if state.member(member.id).is_none() {
+            Some(Absence::Removed)
+        } else if state.has_left(member) {
+            Some(Absence::Stopped)
+        } else if unreachable.contains(&member.id) {
+            Some(Absence::Unreachable)
+        } else {
+            (member.level < Feature::Surveys.level()).then_some(Absence::Outdated)
+        }
+    }
+}
+
 impl Server {
     /// Puts a question to all agents. Returns once those that are expected to answer have done so,
     /// or after `limits::SURVEY_TIMEOUT`. A concurrent call ends this one early.
@@ -44,13 +69,8 @@ impl Server {
         *self.surveys.collector.lock() = Some((id, collector));
 
         let (state, unreachable) = (self.replica.snapshot(), liveness(self).unreachable);
-        let can_answer = |member: &Member| {
-            member.level >= Feature::Surveys.level()
-                && !unreachable.contains(&member.id)
-                && !state.has_left(member)
-        };
-        let mut awaited: BTreeSet<NodeId> =
-            state.members().filter(|member| can_answer(member)).map(|member| member.id).collect();
+        let present = state.members().filter(|it| Absence::of(it, &state, &unreachable).is_none());
+        let mut awaited: BTreeSet<NodeId> = present.map(|member| member.id).collect();
         drop(state);
 
         let call = calls::open_survey(survey.clone());
