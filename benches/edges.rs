@@ -6,6 +6,9 @@
 //! relays have. Then it reads lines: a number starts that many more edges, and prints "joined" again.
 //! "suspended" before the number stops each of them once it has joined, and its node stays alive.
 //! "follow" prints "current" at once, and whenever all edges have a change of the service.
+//!
+//! Without relays, the edges connect to the servers over TCP. They have no proxy and no files, so they
+//! answer a server's surveys with generated figures of the size that a busy edge reports.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +24,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use remora_admin_api::{CallCounts, FileProgress, UpstreamCalls};
 use remora_cluster::{Cluster, Config, ConfiguredRole, Environment};
 use remora_identity::JoinToken;
 use remora_lifecycle::{Gate, TaskContext};
@@ -113,9 +117,12 @@ async fn main() -> anyhow::Result<()> {
     let mut number = 0;
     let mut start_edge = |ttl: Duration| {
         number += 1;
-        let relay = relays[number % relays.len()].0.to_string();
+        let source = match relays.len() {
+            0 => join.clone(),
+            count => relays[number % count].0.to_string(),
+        };
         let config = Config { role: ConfiguredRole::Edge, ..base.clone() };
-        start(format!("edge-{number}"), relay, config, ttl)
+        start(format!("edge-{number}"), source, config, ttl)
     };
     let mut edges = Vec::new();
     println!("joined");
@@ -181,7 +188,34 @@ async fn start(
         remora_registration::start(config, cluster.clone(), context.clone(), &metrics)?;
     let registered = timeout(TIMEOUT, context.readiness_gates.wait(Gate::Registered)).await;
     ensure!(registered.is_ok(), "{name} has not registered: {:?}", context.status_board.entries());
+    let surveyed = cluster.clone();
+    tokio::spawn(async move { surveyed.answer_surveys(&|it| answer(&surveyed, it)).await });
     Ok((cluster, registration))
+}
+
+/// Answers as an edge with one current file, and three upstreams of 100 calls per second.
+fn answer(edge: &Cluster, question: &[u8]) -> Option<Vec<u8>> {
+    match serde_json::from_slice(question).ok()? {
+        "traffic" => {
+            let latencies = Vec::from_iter((0..10).map(|bucket| (250 << bucket, 600)));
+            let counts = CallCounts { rate: 100.0, requests: 6000, errors: 6, latencies };
+            let upstreams = [0, 1, 2].map(|number| UpstreamCalls {
+                service: format!("service-{number}"),
+                has_instance: true,
+                counts: counts.clone(),
+                ..UpstreamCalls::default()
+            });
+            serde_json::to_vec(&upstreams).ok()
+        }
+        "files" => {
+            // An edge that follows no key has every write of one.
+            let live = edge.template_position().without_keys();
+            let file = "/etc/app/app.conf".to_owned();
+            serde_json::to_vec(&[FileProgress { file, live, reads_at: live, ..Default::default() }])
+                .ok()
+        }
+        _ => None,
+    }
 }
 
 /// Prints a line now, and one whenever all edges have a change of the service.

@@ -1,10 +1,12 @@
-"""What an open page of the web UI costs the server that serves it, beside SIZE edge processes with policies.
+"""What an open page of the web UI costs the server that serves it, beside SIZE edges with policies.
 
 Each edge has a service, a template, and three upstreams with calls. The cluster has three servers. The page's cost is
 the difference between the server's CPU use with and without the page's requests.
 
-traffic   the map of all calls
-rollout   the files of all agents, and the time that `remora files --wait` takes after a write
+traffic        the map of all calls, with a process for each edge
+rollout        the files of all agents, and the time that `remora files --wait` takes after a write
+many-traffic   the map, with all edges in one process. They connect to the servers, and report generated figures
+many-files     the files of such edges
 """
 
 import contextlib
@@ -15,13 +17,13 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from harness.client import Client, batches
+from harness.client import Client, batches, in_parallel
 from harness.server import Server
 from harness.wait import require
 
 from benchmarks import load
 from benchmarks.figures import Figures, Metric
-from benchmarks.suites.views import FOLLOWED, RULES, Cluster
+from benchmarks.suites.views import FOLLOWED, RULES, SETTLE_SECONDS, Cluster, Edges
 from benchmarks.workloads import Run, Suite, Workload
 
 SERVICES = 200
@@ -88,6 +90,7 @@ def measure_cpu(server: Server) -> float:
 
 
 def measure_page(cluster: Cluster, edges: list[Server], route: str) -> Figures:
+    """`edges` are those whose upstreams need calls."""
     server = cluster.servers[1]
     reported = []
 
@@ -129,8 +132,25 @@ def measure_rollout(run: Run) -> Figures:
     return {**figures, Metric("`remora files --wait` after a write, s", 1): time.monotonic() - start}
 
 
-# Two cores carry about 350 of these edge processes. A larger machine can run `surveys:traffic-1000`.
+def measure_many(route: str, run: Run) -> Figures:
+    cluster = Cluster(run, 3)
+    token = cluster.command("join-token", "--policy", "app", "--uses", str(run.size))
+    with load.generator("edges", f"{cluster.servers[0].ip}:8300", 0, FOLLOWED[0], join_token=token) as program:
+        Edges(cluster, program).join(run.size)
+        in_parallel(cluster.servers[0], run.size, register_app, cluster.token)
+        time.sleep(SETTLE_SECONDS)
+        return measure_page(cluster, [], route)
+
+
+def register_app(client: Client, number: int) -> None:
+    service = {"Service": f"app-{number % SERVICES}", "Port": 1}
+    client.fetch("PUT", "/v1/txn", [{"Service": {"Verb": "set", "Node": f"edge-{number + 1}", "Service": service}}])
+
+
+# Two cores carry about 350 edge processes. A larger machine can run `surveys:traffic-1000`.
 SUITE: Suite = {
     "traffic": Workload(measure_traffic, sizes=(200,)),
     "rollout": Workload(measure_rollout, sizes=(200,)),
+    "many-traffic": Workload(partial(measure_many, "traffic"), sizes=(1000,), benches=("edges",)),
+    "many-files": Workload(partial(measure_many, "files"), sizes=(1000,), benches=("edges",)),
 }
