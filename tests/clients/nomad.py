@@ -76,6 +76,8 @@ class Nomad:
 
     def run(self, script: str, **variables: str) -> None:
         url = f"http://{self.server.address}"
+        # Nomad's API has no TLS here.
+        script = script.replace("-jwks-ca-file nomad-agent-ca.pem ", "")
         self.hosts.run(script.replace("https://nomad.example:4646", url), NOMAD_ADDR=url, **variables)
 
     def set_up_identities(self, agent: Server, token: str) -> None:

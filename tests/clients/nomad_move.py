@@ -93,7 +93,9 @@ def test(hosts: Hosts) -> str:
     source = {"CONSUL_HTTP_ADDR": consul.server.address, "CONSUL_HTTP_TOKEN": consul.token}
 
     with continuously(nomad.check_undisturbed):
-        importer = hosts.spawn("importer", hosts.shell(f"exec {guide.block('1. Follow Consul')}", **source), consul.server.ip)
+        # The lines before the command select the Consul of the example.
+        follow = guide.block("1. Follow Consul").splitlines()[-1]
+        importer = hosts.spawn("importer", hosts.shell(f"exec {follow}", **source), consul.server.ip)
         wait_until("the mirror", nomad.has_backends)
         with continuously(nomad.check_catalog):
             edges = [hosts.start_edge(number) for number in range(MAX_HOSTS)]

@@ -5,16 +5,18 @@ mod model;
 pub(super) mod setup;
 
 use std::fs;
-use std::net::TcpListener;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
 use serde_json::json;
 
-use remora_testkit::{Agent, AgentSpec, Client, Loopback, dig, wait_until};
+use remora_testkit::{Agent, AgentSpec, Client, Loopback, dig, eventually, wait_until};
 
 use clients::{Clients, acquire};
-use setup::{Setup, TOKEN, passing, put, value};
+use setup::{Setup, TIMEOUT, TOKEN, passing, put, value};
 
 const READ_CATALOG: &str =
     r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }"#;
@@ -273,4 +275,56 @@ fn a_key_deleted_before_the_first_checkpoint_is_a_difference() {
     }
     assert_eq!(setup.remora.delete("/v1/kv/gone").unwrap().status, 200);
     setup.follow(TOKEN).stop().unwrap();
+}
+
+/// Relays connections to Consul, and records all that the clients send.
+fn record_requests(consul: String) -> (String, Arc<Mutex<Vec<u8>>>) {
+    let listener = TcpListener::bind((Loopback::new().0, 0)).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let recorded = requests.clone();
+    thread::spawn(move || {
+        for mut near in listener.incoming().flatten() {
+            let (mut far, requests) = (TcpStream::connect(&consul).unwrap(), requests.clone());
+            let (mut from, mut to) = (far.try_clone().unwrap(), near.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || {
+                let mut buffer = [0; 4096];
+                while let Ok(len @ 1..) = near.read(&mut buffer) {
+                    requests.lock().unwrap().extend_from_slice(&buffer[..len]);
+                    far.write_all(&buffer[..len])?;
+                }
+                far.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    (address, recorded)
+}
+
+#[test]
+#[ignore = "needs Consul"]
+fn an_idle_follower_reads_only_indexes() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let (relay, requests) = record_requests(setup.address.http());
+    let follower = setup.import_from(&format!("http://{relay}"), TOKEN, &["--follow"]);
+    follower.wait_for("following Consul");
+    let count = |target: &str| {
+        String::from_utf8_lossy(&requests.lock().unwrap())
+            .matches(&format!("{target} HTTP/"))
+            .count()
+    };
+    let lists = ["/v1/kv/?recurse&consistent", "/ui/nodes?consistent", "/v1/acl/tokens?consistent"];
+    let probes = ["no-such-key?consistent", "authmethod=-"];
+    // Consul and the importer still make some changes of their own after their start.
+    eventually("a whole interval without a download", 2 * TIMEOUT, || {
+        let (downloads, polls) = (lists.map(count), probes.map(count));
+        wait_until("the next poll is done", || {
+            probes.map(count).into_iter().zip(polls).all(|(now, then)| now >= then + 2)
+        });
+        if lists.map(count) == downloads { Ok(()) } else { Err(format!("{:?}", lists.map(count))) }
+    });
+    put(&setup.consul, "/v1/kv/a", "1");
+    wait_until("the key is copied", || value(&setup.remora, "a").is_some());
+    follower.stop().unwrap();
 }

@@ -191,6 +191,18 @@ fn snapshot_files_of_etcd_are_restored_unless_damaged() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn the_clients_of_an_open_etcd_are_named_if_remora_denies_them() {
+    let agent = Agent::start(AgentSpec::server("one").with("acl: { enabled: true }"));
+    run_ok(&agent, "remora acl bootstrap > management");
+    let (_etcd, _, _) = start_filled_etcd(&agent);
+    let from = agent.spec.loopback.0;
+    let import = format!("remora import etcd --from {from}:2379 --token-file management");
+    assert_fails(&agent, &format!("{import} --dry-run"), "--accept access");
+    run_ok(&agent, &format!("{import} --accept access"));
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn authentication_closes_the_catalog_or_the_verdict_says_that_it_is_open() {
     let agent = Agent::start(AgentSpec::server("one"));
     let (_etcd, old, _) = start_filled_etcd(&agent);

@@ -71,8 +71,9 @@ pub async fn import(
     let is_etcd_open = !snapshot.auth_enabled;
     api.check_may_restore().await?;
     let leaves_catalog_open = !is_etcd_open && stays_open(&api).await?;
+    let acls = api.acl_settings().await?.value;
     // A server that reports no feature level rejects the parameter.
-    if api.acl_settings().await?.feature_level.is_some() {
+    if acls.feature_level.is_some() {
         params.source = member.source_digest(&snapshot, snapshot.revision).await?;
     }
     let summary = upload(&api, snapshot, params, console).await?;
@@ -83,10 +84,10 @@ pub async fn import(
                    anonymous token without policies";
         report.omit(omitted::OPEN_CATALOG, "etcd's denial of anonymous clients", why);
     }
-    if is_etcd_open && summary.auth_enabled {
-        report.note(
-            "Authentication is disabled in etcd, but stays enabled here: clients need a login.",
-        );
+    if is_etcd_open && (summary.auth_enabled || acls.enabled && acls.default_policy == "deny") {
+        let why = "etcd allows clients without a login, and Remora denies them: give each a login or \
+                   a token first, or leave Remora open during the move";
+        report.omit(omitted::ACCESS, "all clients of etcd", why);
     }
     if !params.dry_run {
         console.note("imported; comparing both sides");

@@ -14,6 +14,8 @@ pub struct Report {
     pub kinds: Vec<Tally>,
     /// The names of all that is left out, by reason, including what nobody can miss.
     not_copied: BTreeMap<String, Vec<String>>,
+    /// The clients that may do less in Remora than in the source, by reason.
+    lost_access: BTreeMap<String, Vec<String>>,
     /// What is left out and matters. Each fails the import unless it is accepted.
     omissions: BTreeSet<Omission>,
     /// True if nothing differs, and every omission is accepted.
@@ -29,6 +31,7 @@ pub struct Report {
 
 /// The kinds of omissions, by the names that `--accept` takes.
 pub(super) mod omitted {
+    pub const ACCESS: &str = "access";
     pub const ACLS: &str = "acls";
     pub const AGENTS: &str = "agents";
     pub const COMPARISON: &str = "comparison";
@@ -85,23 +88,27 @@ impl Report {
         let accepted = kind == omitted::EXCLUDED;
         let omission = Omission { kind, name: name.clone(), reason: reason.clone(), accepted };
         if self.omissions.insert(omission) {
-            self.skip(name, reason);
+            let is_access = kind == omitted::ACCESS;
+            let section = if is_access { &mut self.lost_access } else { &mut self.not_copied };
+            section.entry(reason).or_default().push(name);
         }
     }
 
     /// Forgets the data that was left out at an earlier time, before it is listed again.
     pub(super) fn clear_omissions(&mut self) {
         self.not_copied.clear();
+        self.lost_access.clear();
         for Omission { kind, name, reason, .. } in std::mem::take(&mut self.omissions) {
-            if [omitted::EXCLUDED, omitted::COMPARISON].contains(&kind) {
+            if [omitted::EXCLUDED, omitted::COMPARISON, omitted::ACCESS].contains(&kind) {
                 self.omit(kind, name, reason);
             }
         }
     }
 
-    /// Returns the name and the reason of each omission.
+    /// Returns the name and the reason of all that is not copied.
     pub(super) fn into_omissions(self) -> impl Iterator<Item = (String, String)> {
-        self.omissions.into_iter().map(|omission| (omission.name, omission.reason))
+        let data = self.omissions.into_iter().filter(|omission| omission.kind != omitted::ACCESS);
+        data.map(|omission| (omission.name, omission.reason))
     }
 
     /// Accepts the named omissions, and decides whether the import is complete.
@@ -147,10 +154,14 @@ impl Report {
         self.differences.values().map(Vec::len).sum()
     }
 
-    /// Returns the sections on what was not copied and what differs.
+    /// Returns the sections on what was not copied, who would lose access, and what differs.
     pub fn findings(&self) -> Vec<String> {
-        let not_copied = section("Not copied:", &self.not_copied);
-        not_copied.into_iter().chain(section("Differences:", &self.differences)).collect()
+        let sections = [
+            section("Not copied:", &self.not_copied),
+            section("Would lose access:", &self.lost_access),
+            section("Differences:", &self.differences),
+        ];
+        sections.into_iter().flatten().collect()
     }
 
     pub fn notes(&self) -> Vec<String> {

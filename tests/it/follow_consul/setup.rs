@@ -123,10 +123,14 @@ impl Setup {
     }
 
     pub fn import(&self, token: &str, args: &[&str]) -> Import {
+        self.import_from(&format!("https://{}:8501", self.address.0), token, args)
+    }
+
+    pub fn import_from(&self, url: &str, token: &str, args: &[&str]) -> Import {
         let log = self.dir.path().join("import.log");
         let output = File::create(&log).unwrap();
         let mut command = Command::new(paths::program());
-        command.args(["import", "consul", "--from", &format!("https://{}:8501", self.address.0)]);
+        command.args(["import", "consul", "--from", url]);
         command.args(args).current_dir(&self.dir).envs([
             ("CONSUL_HTTP_TOKEN", token),
             ("CONSUL_CACERT", "consul-agent-ca.pem"),
@@ -140,7 +144,9 @@ impl Setup {
     }
 
     pub fn follow(&self, token: &str) -> Import {
-        let import = self.import(token, &["--follow", "--accept=sessions", "--accept=mesh"]);
+        let mut args = vec!["--follow", "--accept=sessions", "--accept=mesh"];
+        args.extend((!self.consul_has_acls).then_some("--accept=access"));
+        let import = self.import(token, &args);
         import.wait_for("following Consul");
         import
     }

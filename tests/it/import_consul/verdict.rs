@@ -115,9 +115,30 @@ fn a_token_that_loses_a_right_is_copied_and_reported() {
         r#"service "web" { policy = "write" } service "Web" { policy = "deny" }"#,
     );
     let token = put(&setup.consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "p" }] }));
-    let loss = format!(r#"{} loses service:write on "web""#, token["AccessorID"].as_str().unwrap());
-    assert_eq!(import(&setup, &[]).unwrap().matches(&loss).count(), 1);
+    let name = format!("token {}", token["AccessorID"].as_str().unwrap());
+    let report = import(&setup, &[]).unwrap_err();
+    assert_has(&report, &[r#"it loses service:write on "web""#, &name, "--accept access"]);
+    import(&setup, &["--accept", &name]).unwrap();
     super::get(&setup.remora, &path_of(&token));
+}
+
+#[test]
+#[ignore = "needs Consul"]
+fn the_clients_of_an_open_consul_are_named_until_remora_is_open_too() {
+    let setup = Setup { consul_has_acls: false, ..Setup::new() };
+    let _consul = setup.start_consul();
+    let follow = || {
+        let follower = setup.import(TOKEN, &["--follow"]);
+        follower.wait_for("following Consul");
+        follower.stop()
+    };
+    for report in [import(&setup, &["--dry-run"]), import(&setup, &[]), follow(), follow()] {
+        let parts = ["Would lose access:", "the clients on consul", "--default-policy allow"];
+        assert_has(&report.unwrap_err(), &parts);
+    }
+    import(&setup, &["--accept", "access"]).unwrap();
+    setup.remora.post("/admin/acl", r#"{"enabled": true, "default_policy": "allow"}"#).unwrap();
+    import(&setup, &[]).unwrap();
 }
 
 #[test]

@@ -66,6 +66,17 @@ impl Scope {
             "/v1/query?consistent"
         }
     }
+
+    /// Returns short responses whose indexes cover all that a round reads.
+    pub(super) fn probes(&self) -> Vec<String> {
+        let lists = self.kinds.iter().map(|kind| {
+            // No auth method has this name, and the list keeps the index of all tokens.
+            let filter = if *kind == Kind::Token { "&authmethod=-" } else { "" };
+            format!("{}?consistent{filter}", kind.routes().1)
+        });
+        let names = self.kinds.contains(&Kind::Token).then(|| catalog::NO_NODES.to_owned());
+        lists.chain(names).collect()
+    }
 }
 
 /// Why Remora has rejected items, by kind and id.
@@ -107,7 +118,7 @@ async fn read_both(
                 reason = gain.map(|right| format!("it would gain {right}"));
                 selection
                     .losses
-                    .extend(loss.map(|right| format!("{} loses {right}.", item.label())));
+                    .extend(loss.map(|right| (item.label(), format!("it loses {right}"))));
             }
             match reason {
                 Some(reason) => selection.left_out.push((item.clone(), Reason::Blocked(reason))),
@@ -124,7 +135,9 @@ fn omit_item(report: &mut Report, item: &Item, reason: &str) {
 }
 
 fn report_omissions(selection: &Selection, report: &mut Report) {
-    selection.losses.iter().for_each(|loss| report.note(loss));
+    for (token, loss) in &selection.losses {
+        report.omit(omitted::ACCESS, token, loss);
+    }
     for (item, reason) in &selection.left_out {
         let Reason::Blocked(reason) = reason else { continue };
         omit_item(report, item, reason);

@@ -21,7 +21,7 @@ use crate::report::Report;
 use diff::{Diff, Overwrite};
 use read::Nodes;
 
-pub(super) use read::{ALL_NODES, Source, read_names, read_source};
+pub(super) use read::{NO_NODES, Source, read_names, read_source};
 pub(super) use takeovers::Takeovers;
 pub(super) use write::Failure;
 

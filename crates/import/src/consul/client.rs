@@ -1,5 +1,6 @@
 //! Client of the Consul agent that is the source of an import.
 
+use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -20,6 +21,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(360);
 /// Maximum number of characters of Consul's error text that are shown.
 const MAX_ERROR_TEXT: usize = 200;
+
+tokio::task_local! {
+    static RECEIVED: Cell<usize>;
+}
+
+/// Runs `work`, and returns how many bytes it has downloaded from Consul.
+pub(super) async fn count_bytes<T>(work: impl Future<Output = T>) -> (T, usize) {
+    RECEIVED.scope(Cell::new(0), async { (work.await, RECEIVED.with(Cell::get)) }).await
+}
 
 /// Selects a Consul agent, and authenticates to it.
 pub struct Connection {
@@ -141,6 +151,8 @@ impl Consul {
         let index = header("x-consul-index").and_then(|index| index.parse().ok()).unwrap_or(0);
         let status = response.status();
         let body = response.bytes().await.map_err(|error| self.failure(&error))?;
+        // Outside `count_bytes`, nobody counts.
+        let _ = RECEIVED.try_with(|total| total.set(total.get() + body.len()));
         Ok(Response { status, body, index })
     }
 

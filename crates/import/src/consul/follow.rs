@@ -2,23 +2,20 @@
 
 mod checkpoint;
 mod compare;
+mod pace;
 pub(super) mod progress;
 mod rights;
 mod rounds;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use serde_json::Value;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use remora_admin_api::AgentStatus;
-use remora_model::Health;
-use remora_text::printable;
 
 use super::client::Consul;
 use super::origins::Origins;
@@ -27,18 +24,15 @@ use super::{acl, catalog, keys, left_out};
 use crate::consul::Options;
 use crate::report::Report;
 use checkpoint::{Checkpoint, Copied, Miss};
-use rounds::{Round, Rounds};
+use pace::{Subject, repeat};
+use rounds::{LastCatalog, Round, Rounds};
 
 pub(super) use checkpoint::digests;
 
-/// How long a blocking query waits. The whole catalog is compared at this interval too, because
-/// Consul's index does not tell that a Remora agent has stopped.
-const WAIT: Duration = Duration::from_secs(10);
-/// Minimum time between two rounds. It bounds the load on Consul.
-const PAUSE: Duration = Duration::from_millis(200);
-const RETRY: Duration = Duration::from_secs(1);
 /// A short list whose index is that of all keys.
 const TOP_KEYS: &str = "/v1/kv/?keys&separator=/";
+/// The response for a key that does not exist is empty, and has the index of all keys.
+const NO_KEY: &str = "/v1/kv/remora-import/no-such-key?consistent";
 
 pub(super) struct Follower<'a> {
     consul: &'a Consul,
@@ -135,25 +129,42 @@ async fn follow(
     origins: &mut Origins,
     report: &mut Report,
 ) -> Result<()> {
-    let mut previous = None;
+    let mut last = LastCatalog::default();
     let mut compared = Instant::now();
-    let copy_catalog = async || {
-        if compared.elapsed() >= WAIT || *stop.borrow() {
-            previous = None;
+    // The whole catalog is compared regularly, because Consul's index does not tell that a Remora
+    // agent has stopped.
+    let copy_catalog = async |unchanged: Option<Round>| {
+        if compared.elapsed() >= pace::INTERVAL || *stop.borrow() {
+            last.is_copied = false;
             compared = Instant::now();
         }
-        rounds.copy_catalog(&mut previous).await
+        rounds.copy_catalog(&mut last, unchanged.is_some()).await
     };
-    let copy_acls = async || {
+    let copy_keys = async |unchanged: Option<Round>| match unchanged {
+        Some(round) => Ok(round),
+        None => rounds.copy_keys().await,
+    };
+    let mut target_index = 0;
+    // What may be copied also depends on Remora's ACLs and catalog.
+    let copy_acls = async |unchanged: Option<Round>| {
+        let seen = std::mem::replace(&mut target_index, rounds.target.status().await?.index);
+        if let Some(round) = unchanged.filter(|_| seen == target_index) {
+            return Ok(round);
+        }
         let (index, failures) = acl::follow(rounds.consul, rounds.target, scope, origins).await?;
         Ok(Round { index, failures, is_contended: false })
     };
+    let acls =
+        Subject { name: "ACLs and queries", watched: scope.watched(), probes: scope.probes() };
+    let keys = Subject { name: "keys", watched: TOP_KEYS, probes: vec![NO_KEY.to_owned()] };
+    let nodes = catalog::NO_NODES;
+    let nodes = Subject { name: "the catalog", watched: nodes, probes: vec![nodes.to_owned()] };
     // The comparison reports what the last round of ACLs has missed.
     let ((), _, last_keys, last_catalog) = futures::join!(
         rounds.progress.publish(rounds.target, stop.clone()),
-        repeat(rounds, "ACLs and queries", scope.watched(), stop.clone(), copy_acls),
-        repeat(rounds, "keys", TOP_KEYS, stop.clone(), async || rounds.copy_keys().await),
-        repeat(rounds, "the catalog", catalog::ALL_NODES, stop.clone(), copy_catalog),
+        repeat(rounds, &acls, stop.clone(), copy_acls),
+        repeat(rounds, &keys, stop.clone(), copy_keys),
+        repeat(rounds, &nodes, stop.clone(), copy_catalog),
     );
     report.note(
         "The health of mirrored nodes is frozen now. Continue with the same command, or remove \
@@ -178,66 +189,5 @@ async fn follow(
             }
         }
     }
-    Ok(())
-}
-
-/// Runs a round whenever the list at `path` changes. Returns the result of the last round, which
-/// starts after the request to stop.
-async fn repeat(
-    rounds: &Rounds<'_>,
-    what: &'static str,
-    path: &str,
-    mut stop: watch::Receiver<bool>,
-    mut round: impl AsyncFnMut() -> Result<Round>,
-) -> Result<Round> {
-    let mut reported = BTreeSet::new();
-    rounds.progress.record(what, Health::Passing);
-    loop {
-        let is_last = *stop.borrow();
-        let result = round().await;
-        if is_last {
-            return result;
-        }
-        let problems: BTreeSet<String> = match &result {
-            Ok(round) => round
-                .failures
-                .iter()
-                .map(|(name, why)| format!("not copied: {name}: {why}"))
-                .collect(),
-            Err(failure) => [format!("cannot follow {what}; retrying: {failure:#}")].into(),
-        };
-        for problem in problems.difference(&reported) {
-            rounds.target.console.note(&printable(problem));
-        }
-        if problems.is_empty() && !reported.is_empty() {
-            rounds.target.console.note(&format!("following {what} again"));
-        }
-        let health = if problems.is_empty() { Health::Passing } else { Health::Warning };
-        rounds.progress.record(what, if result.is_ok() { health } else { Health::Critical });
-        reported = problems;
-        let change = async {
-            match &result {
-                Ok(round) if round.is_contended => sleep(PAUSE).await,
-                Ok(round) => {
-                    sleep(PAUSE).await;
-                    // The next round reports a lasting failure.
-                    if wait_for_change(rounds.consul, path, round.index).await.is_err() {
-                        sleep(RETRY).await;
-                    }
-                }
-                Err(_) => sleep(RETRY).await,
-            }
-        };
-        tokio::select! {
-            () = change => {}
-            _ = stop.wait_for(|is_stopping| *is_stopping) => {}
-        }
-    }
-}
-
-/// The response is not used: Consul filters it by the rights that the token had before the wait.
-async fn wait_for_change(consul: &Consul, path: &str, index: u64) -> Result<()> {
-    let path = format!("{path}&index={index}&wait={}s", WAIT.as_secs());
-    timeout(2 * WAIT, consul.send(&path)).await.map_err(|_| anyhow!("timed out"))??;
     Ok(())
 }

@@ -36,6 +36,7 @@ pub(in crate::consul) async fn check_access(
     let mut scope = Scope { kinds: vec![Kind::Query], datacenter, ..Scope::default() };
     if field(agent, "/DebugConfig/ACLsEnabled") == false {
         check_servers_have_no_acls(consul).await?;
+        report_clients_without_token(consul, target, report).await?;
         return Ok(scope);
     }
     if !skip_acls && field(agent, "/Config/Server") == false {
@@ -51,6 +52,9 @@ pub(in crate::consul) async fn check_access(
         let cause = format!("the token for Consul lacks {permission}, so data would be missing");
         return Err(anyhow!("{cause}: {USE_MANAGEMENT}"));
     }
+    if allows {
+        report_clients_without_token(consul, target, report).await?;
+    }
     if skip_acls {
         report.omit(omitted::EXCLUDED, "ACLs", "--no-acls was given");
         return Ok(scope);
@@ -64,11 +68,14 @@ pub(in crate::consul) async fn check_access(
         ));
     }
     if allows && !target.allows_by_default {
-        report.note("Consul's default policy is allow, and Remora's is deny: tokens may do less.");
+        let why = "Consul's default policy is allow, and Remora's is deny: a token may do only what \
+                   its rules state";
+        report.omit(omitted::ACCESS, "every token", why);
     }
     scope.allows_by_default = allows;
     if target.key_list_policy && !has_key_list_policy(agent) {
-        report.note("Only Remora has the key list policy enabled: tokens may list less.");
+        let why = "only Remora has the key list policy enabled: a token needs `list` to list keys";
+        report.omit(omitted::ACCESS, "tokens that list keys", why);
     }
     if has_key_list_policy(agent) && !target.key_list_policy {
         ensure!(
@@ -86,6 +93,25 @@ pub(in crate::consul) async fn check_access(
     );
     scope.kinds.splice(..0, Kind::ACLS);
     Ok(scope)
+}
+
+/// Names the hosts whose clients need no token in Consul, if they would need one in Remora.
+async fn report_clients_without_token(
+    consul: &Consul,
+    target: &Target<'_>,
+    report: &mut Report,
+) -> Result<()> {
+    if !target.settings.has_acls || target.allows_by_default {
+        return Ok(());
+    }
+    let why = "Consul allows clients without a token, and Remora denies them: their lookups would be \
+               empty, and their writes would fail. Run `remora acl enable --default-policy allow` for \
+               the move, or first give them tokens, `acl.token_file`, or rights of the anonymous token";
+    let (members, _) = consul.get::<Vec<Value>>("/v1/agent/members").await?;
+    for member in &members {
+        report.omit(omitted::ACCESS, format!("the clients on {}", text_at(member, "/Name")), why);
+    }
+    Ok(())
 }
 
 pub(super) fn has_key_list_policy(agent: &Value) -> bool {

@@ -28,8 +28,8 @@ pub(super) enum Reason {
 pub(super) struct Selection {
     pub(super) copied: Vec<Item>,
     pub(super) left_out: Vec<(Item, Reason)>,
-    /// A sentence for each token that loses a right.
-    pub(super) losses: Vec<String>,
+    /// The label of each token that loses a right, and a sentence about that right.
+    pub(super) losses: Vec<(String, String)>,
 }
 
 /// Where a policy or identity has an effect.

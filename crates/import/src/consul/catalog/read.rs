@@ -18,7 +18,10 @@ use crate::report::Report;
 use crate::report::omitted::{AGENTS, FEDERATION, MESH};
 
 /// The route of Consul's web UI. No other returns nodes, instances and checks at one index.
-pub(in crate::consul) const ALL_NODES: &str = "/v1/internal/ui/nodes?consistent";
+const ALL_NODES: &str = "/v1/internal/ui/nodes?consistent";
+/// An empty list that has the same index, and wakes a blocking query for the same changes.
+pub(in crate::consul) const NO_NODES: &str =
+    "/v1/internal/ui/nodes?consistent&filter=Node%20%3D%3D%20%22%22";
 /// The mark of what has no agent in Consul. No Remora agent gets the name of such a node.
 const EXTERNAL: &str = "external";
 /// Number of Remora's nodes that are read at once.

@@ -33,7 +33,7 @@ pub(super) struct Rounds<'a> {
 }
 
 /// The result of a round.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Round {
     /// Consul's index that was copied.
     pub(super) index: u64,
@@ -41,6 +41,14 @@ pub(super) struct Round {
     pub(super) failures: BTreeMap<String, String>,
     /// True if a write lost a race, so that the round should be repeated at once.
     pub(super) is_contended: bool,
+}
+
+/// Consul's catalog as the last round has read it.
+#[derive(Default)]
+pub(super) struct LastCatalog {
+    source: Option<catalog::Source>,
+    /// True if Remora has all of it, so that the next round need only look at what differs from it.
+    pub(super) is_copied: bool,
 }
 
 impl Rounds<'_> {
@@ -110,13 +118,19 @@ impl Rounds<'_> {
         Ok(round)
     }
 
-    /// Copies the catalog. `previous` is the last source that was copied completely, if any.
+    /// Copies the catalog. It is downloaded unless it `is_unchanged` since the last round.
     pub(super) async fn copy_catalog(
         &self,
-        previous: &mut Option<catalog::Source>,
+        last: &mut LastCatalog,
+        is_unchanged: bool,
     ) -> Result<Round> {
-        let previous_source = previous.take();
-        let source = catalog::read_source(self.consul, true).await?;
+        let LastCatalog { source: previous, is_copied } = std::mem::take(last);
+        let (source, previous_source) = match previous {
+            Some(source) if is_unchanged => (source, None),
+            previous => {
+                (catalog::read_source(self.consul, true).await?, previous.filter(|_| is_copied))
+            }
+        };
         let items = source.inventory();
         let mut removable = {
             let before = &self.checkpoint.borrow().catalog;
@@ -132,9 +146,10 @@ impl Rounds<'_> {
         // Recorded before the writes, so that what an interrupted round has copied can be removed.
         catalog::merge(&mut removable, items.clone());
         let save = |it: &Takeovers| self.save_catalog(source.index, &removable, it);
-        let (known, last) = (self.checkpoint.borrow().takeovers.clone(), previous_source.as_ref());
+        let (known, copied) =
+            (self.checkpoint.borrow().takeovers.clone(), previous_source.as_ref());
         let failures =
-            catalog::synchronize(self.target, &source, last, &removable, known, save).await?;
+            catalog::synchronize(self.target, &source, copied, &removable, known, save).await?;
         let round = Round {
             index: source.index,
             failures: failures.iter().map(|it| (it.name.clone(), it.reason().to_owned())).collect(),
@@ -144,8 +159,8 @@ impl Rounds<'_> {
         if failures.is_empty() {
             let takeovers = self.checkpoint.borrow().takeovers.clone();
             self.save_catalog(source.index, &items, &takeovers)?;
-            *previous = Some(source);
         }
+        *last = LastCatalog { source: Some(source), is_copied: failures.is_empty() };
         Ok(round)
     }
 
