@@ -55,6 +55,8 @@ pub(super) enum Command {
     Init(setup::init::Args),
     /// Create or change an app's policy, join token and config
     App(setup::app::Args),
+    /// Install a directory of `init`, `servers add` or `app` on this host, as its `install` does
+    Install(setup::install::Args),
     /// Start an agent
     Agent(agent::Args),
     /// Run an app with an agent: start it once its files are rendered
@@ -150,6 +152,7 @@ pub(super) fn run(command: Command) -> Result<Exit> {
         Command::Dev(args) => dev::run(args),
         Command::Init(args) => setup::init::run(&args),
         Command::App(args) => block_on(setup::app::run(&args)),
+        Command::Install(args) => block_on(setup::install::run(&args)),
         Command::Agent(args) => return agent::run(args),
         Command::Etcd(args) => return etcd::run(&args),
         Command::Run(args) => return run::run(args),

@@ -24,8 +24,9 @@ pub(in crate::cli) const CONTROL_SOCKET: &str = "/run/remora/control.sock";
 /// The flags that select an agent and authenticate to it.
 #[derive(clap::Args, Clone)]
 pub(in crate::cli) struct ApiArgs {
-    /// Address of the agent: host:port, https://host:port or unix:/path [env: REMORA_HTTP_ADDR,
-    /// then CONSUL_HTTP_ADDR] [default: the control socket if you may open it, else 127.0.0.1:8500]
+    /// Address of the agent: host:port, https://host:port or unix:/path. Of several, separated by
+    /// commas, the first with a quorum is used [env: REMORA_HTTP_ADDR, then CONSUL_HTTP_ADDR]
+    /// [default: the control socket if you may open it, else 127.0.0.1:8500]
     #[arg(long, value_name = "ADDR")]
     http_addr: Option<String>,
     /// CA certificates for the agent's certificate, PEM [default: the system's] [env:
@@ -149,10 +150,13 @@ impl ApiArgs {
         let files = self.client_files(env_var).map_err(CliError::usage)?;
         let ssl = env_var("CONSUL_HTTP_SSL").is_some_and(|value| is_true(&value));
         let token = self.resolve_token(env_var)?;
-        let endpoint = parse_endpoint(&address, ssl).map_err(CliError::usage)?;
+        let (endpoint, fallbacks) = parse_addresses(&address, ssl).map_err(CliError::usage)?;
         if let Some(Token { from, .. }) = &token
             && from.ends_with("_TOKEN_FILE")
-            && leaves_cluster(from, &endpoint, &files, env_var)
+            && fallbacks
+                .iter()
+                .chain([&endpoint])
+                .any(|to| leaves_cluster(from, to, &files, env_var))
         {
             let text = anyhow!(
                 "{from} is not sent to {address}, which its cluster's CA does not verify: use --token-file"
@@ -162,6 +166,7 @@ impl ApiArgs {
         let config = Config {
             user: if token.is_none() { user_login()? } else { None },
             endpoint,
+            fallbacks,
             tls: files.config().map_err(CliError::usage)?,
             authorization: token.as_ref().map(Token::header).transpose()?,
             datacenter: self.datacenter.clone().filter(|name| !name.is_empty()),
@@ -170,6 +175,11 @@ impl ApiArgs {
             },
         };
         Ok(Client::new(config).context("cannot set up the HTTP client")?)
+    }
+
+    /// Returns these flags with another token.
+    pub(in crate::cli) fn with_token(&self, token: &str) -> ApiArgs {
+        ApiArgs { token: Some(token.to_owned()), token_file: None, ..self.clone() }
     }
 
     /// Returns the given flags as arguments, for a child process that connects to the same agent.
@@ -252,6 +262,34 @@ fn leaves_cluster(
             .ca
             .as_ref()
             .is_none_or(|(_, used)| *used != ca && fs::read(used).ok() != fs::read(&ca).ok())
+}
+
+/// Parses a list of addresses into the first one and the others. The path of a socket may have commas.
+fn parse_addresses(text: &str, ssl: bool) -> anyhow::Result<(Endpoint, Vec<Endpoint>)> {
+    let is_socket = text.trim_start().starts_with("unix:");
+    let Some((first, others)) = text.split_once(',').filter(|_| !is_socket) else {
+        return Ok((parse_endpoint(text, ssl)?, Vec::new()));
+    };
+    let others = others.split(',').map(|address| parse_endpoint(address, ssl));
+    let others = others.collect::<std::result::Result<Vec<_>, _>>()?;
+    if others.iter().any(|it| it.socket.is_some()) {
+        bail!("{text:?}: a unix socket cannot be one of several addresses");
+    }
+    Ok((parse_endpoint(first, ssl)?, others))
+}
+
+/// Returns a client of this host's packaged agent, whatever the environment specifies.
+pub(in crate::cli) fn open_control_socket() -> Result<Client> {
+    let config = Config {
+        endpoint: parse_endpoint(&format!("unix:{CONTROL_SOCKET}"), false)?,
+        fallbacks: Vec::new(),
+        tls: ClientFiles::default().config()?,
+        authorization: None,
+        user: None,
+        datacenter: None,
+        explain_referral: |agent, server| referral::explain(agent, server, &[]),
+    };
+    Ok(Client::new(config).context("cannot set up the HTTP client")?)
 }
 
 fn default_address() -> String {

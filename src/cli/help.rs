@@ -7,7 +7,7 @@ use super::examples::{EXAMPLES, FIRST_STEPS};
 
 /// The headings of `remora --help`, with their commands. clap has headings only for flags.
 const GROUPS: [(&str, &[&str]); 9] = [
-    ("Setup", &["init", "app"]),
+    ("Setup", &["init", "app", "install"]),
     ("Agent", &["dev", "agent", "run", "ready", "reload", "drain", "leave", "check-config"]),
     ("Monitoring", &["status", "top", "members", "checks", "upstreams", "files", "monitor"]),
     ("Service", &["services", "lookup", "watch", "register", "deregister", "maint"]),

@@ -132,7 +132,7 @@ METRICS = ("/metrics", "/v1/agent/metrics")
 WITHOUT_ROWS = """
 /admin/agent-ca /admin/agent-ca/finish /admin/agent-ca/rotate
 / /admin/acl /admin/agent/drain /admin/agent/eject /admin/agent/readmit /admin/agent/render
-/admin/exclusions
+/admin/exclusions /admin/snapshot/keys /admin/snapshot/preview /admin/snapshot/saved
 /admin/import/etcd /admin/join-token /admin/join-tokens /admin/join-tokens/ /admin/revoke/
 /admin/servers /admin/servers/ /admin/servers/set /admin/servers/transfer-leader /health /livez
 /livez/ /readyz /readyz/ /status/ca /status/caller /status/syntax /status/traffic /ui/

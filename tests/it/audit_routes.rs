@@ -20,7 +20,7 @@ use crate::edge_routes::requests::{self, Outcome, Sample};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";
-const ADMIN: [(&str, &str); 35] = [
+const ADMIN: [(&str, &str); 38] = [
     ("GET", "/"),
     ("GET", "/ui/"),
     ("GET", "/livez"),
@@ -44,6 +44,9 @@ const ADMIN: [(&str, &str); 35] = [
     ("POST", "/admin/agent-ca/rotate"),
     ("POST", "/admin/agent-ca/finish"),
     ("GET", "/admin/snapshot"),
+    ("POST", "/admin/snapshot/saved"),
+    ("PUT", "/admin/snapshot/preview"),
+    ("PUT", "/admin/snapshot/keys"),
     ("PUT", "/admin/import/etcd"),
     ("POST", "/admin/join-token"),
     ("GET", "/admin/join-tokens"),

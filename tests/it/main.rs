@@ -78,6 +78,7 @@ mod request_limits;
 mod require_leader;
 mod resize;
 mod restarts;
+mod restores;
 mod run_command;
 mod run_process;
 mod scheduled_apps;

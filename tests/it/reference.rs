@@ -308,6 +308,7 @@ fn the_documented_metrics_match_an_agent() {
     // Changes the file but not the certificate, so that the agent reloads it.
     let cert = server.path("s.crt");
     fs::write(&cert, format!("{}\n", fs::read_to_string(&cert).unwrap())).unwrap();
+    assert_eq!(server.client().post("/admin/snapshot/saved", "").unwrap().status, 200);
     let found = eventually("a value of every metric", Duration::from_secs(60), || {
         run(
             "curl",

@@ -220,6 +220,32 @@ fn servers_add_leaves_one_short_lived_token() {
 }
 
 #[test]
+fn an_interrupted_rotation_of_the_management_token_is_completed_by_the_next() {
+    let shell = Agent::start(AgentSpec::server("shell"));
+    let server = initialized(&shell, false);
+    let with_dir = |script: &str| {
+        format!("set -e; export REMORA_TOKEN=$(cat cluster/admin/management-token); {script}")
+    };
+    let managers = with_dir("remora acl token list | grep -c global-management");
+    run_ok(&server, &with_dir("remora servers add s2"));
+    // A file cannot replace a directory, so the run ends after it has written some files.
+    for blocked in ["cluster/s1", "cluster/s2"] {
+        let file = format!("{blocked}/management-token");
+        run_ok(&server, &format!("cp cluster/admin/management-token old; rm {file}; mkdir {file}"));
+        assert!(fails(&server, &with_dir("remora acl rotate")).1.contains("cannot write"));
+        run_ok(&server, &with_dir(&format!("rmdir {file}; remora acl rotate")));
+        assert_eq!(run_ok(&server, &managers), "1\n");
+        assert_eq!(run_ok(&server, "sort -u cluster/*/management-token | wc -l"), "1\n");
+        assert!(fails(&server, "remora kv put a 1 --token-file old").1.contains("deleted"));
+    }
+    let before = run_ok(&server, "cat other/*/management-token");
+    assert!(
+        fails(&server, &with_dir("remora acl rotate --dir other")).1.contains("another cluster")
+    );
+    assert_eq!(run_ok(&server, "cat other/*/management-token"), before);
+}
+
+#[test]
 fn servers_add_needs_the_directory_of_the_cluster_that_it_calls() {
     let new_key = "cp other/s1/api-ca.key copy/s1/";
     let stale_token = "cp other/s1/management-token copy/s1/; cp other/admin/m* copy/admin/";

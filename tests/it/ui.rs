@@ -67,6 +67,15 @@ fn every_page_is_accessible_in_both_themes_and_on_a_phone() {
 
 #[test]
 #[ignore = "needs namespaces and Chromium"]
+fn the_overview_shows_the_age_of_the_last_backup() {
+    if !sandbox::enter() {
+        return;
+    }
+    play("frame", "backup_age", &[&Agent::start(AgentSpec::server("backups"))]);
+}
+
+#[test]
+#[ignore = "needs namespaces and Chromium"]
 fn files_and_log_show_this_agent_and_control_it() {
     if !sandbox::enter() {
         return;

@@ -229,6 +229,14 @@ groups:
           description: >-
             `remora status` on it names what is missing. The old file stays in use.
           runbook: docs/guides/troubleshooting.md#the-agent-is-not-ready
+      - alert: RemoraBackupOld
+        expr: remora_backup_age_seconds > 26 * 3600
+        labels: { severity: ticket }
+        annotations:
+          summary: "The last backup of {{ $labels.instance }}'s cluster is {{ $value | humanizeDuration }} old"
+          description: >-
+            The job that saves backups has stopped or fails: read its log. This rule expects one backup a day.
+          runbook: docs/reference/backups.md
       - alert: RemoraFileFails
         expr: increase(remora_files_failures_total[10m]) > 0
         for: 10m

@@ -34,6 +34,9 @@ pub struct AgentStatus {
     pub certificate_ends: Option<String>,
     /// True on a server that has no key to add the agents' CA to its backups.
     pub backups_lack_ca: bool,
+    /// Seconds since the cluster's last backup was saved. Only servers know it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_age_s: Option<u64>,
     /// 32 hexadecimal digits.
     pub cluster_id: String,
     /// Changes with a restore or a forced recovery, which can undo acknowledged writes.

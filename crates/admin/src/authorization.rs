@@ -42,6 +42,7 @@ impl Right {
                 Right::List(Resource::Acl)
             }
             "snapshot" if method == Method::GET => Right::Backup,
+            "snapshot/saved" => Right::Backup,
             _ => Right::Operator,
         })
     }

@@ -35,11 +35,14 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     router.route_layer(from_fn_with_state(parts.clone(), refer_to_server))
 }
 
-fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 15] {
+fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 18] {
     let limiter = snapshot::limiter();
     let snapshot = get(snapshot::save).put(snapshot::restore).layer(limiter.clone());
     [
         ("/admin/snapshot", snapshot),
+        ("/admin/snapshot/saved", post(snapshot::confirm)),
+        ("/admin/snapshot/preview", put(snapshot::preview::show).layer(limiter.clone())),
+        ("/admin/snapshot/keys", put(snapshot::keys::restore).layer(limiter.clone())),
         ("/admin/import/etcd", put(import::etcd).layer(limiter)),
         ("/admin/join-token", post(join_tokens::create)),
         ("/admin/join-tokens", get(join_tokens::list)),

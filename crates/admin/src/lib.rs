@@ -121,6 +121,7 @@ pub fn router(parts: AdminParts) -> Router {
         .merge(health::routes(&parts))
         .merge(cluster::routes(&parts))
         .merge(survey::routes(&parts))
+        .route_layer(Extension(survey::Scheduler::default()))
         .route_layer(map_request(reject_forwarded))
         // The routes from here on depend on keys, so edges with policies forward them.
         .route("/status/keys", get(keys::list))

@@ -1,17 +1,28 @@
 //! `/admin/snapshot`: downloads and restores backups.
 
+mod affected;
+mod differences;
+pub(super) mod keys;
+pub(super) mod preview;
+#[cfg(test)]
+mod tests;
+pub(super) mod upload;
+
 use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
+use axum::extract::Query;
 use axum::response::Response;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Request, StatusCode};
+use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use remora_admin_api::RestoreResponse;
 use remora_cluster::{
-    AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored, UploadError, unpack_upload,
+    AdminError, AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored, UploadError,
+    unpack_upload,
 };
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
@@ -29,20 +40,41 @@ pub fn limiter() -> Extension<Arc<Semaphore>> {
 
 pub(super) type Limiter = Extension<Arc<Semaphore>>;
 
+#[derive(Deserialize)]
+pub struct SaveParams {
+    /// The download does not count as a saved backup. Its client confirms it, or only reads it.
+    unconfirmed: Option<String>,
+}
+
 /// Streams a backup with everything that was acknowledged before the request.
 pub async fn save(
     parts: AdminState,
     Extension(requester): Extension<AuthenticatedCaller>,
+    Query(params): Query<SaveParams>,
 ) -> Result<Response> {
     parts.cluster.require_server()?;
     let backup = parts.cluster.back_up(&requester).await;
-    let Backup { len, pieces } = backup
+    let backup = backup
         .map_err(|error| ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    let Backup { len, pieces } = match params.unconfirmed {
+        Some(_) => backup,
+        None => parts.cluster.record_once_sent(backup, &requester),
+    };
     let kind = HeaderValue::from_static("application/octet-stream");
     let mut response = build_response(StatusCode::OK, kind, Body::from_stream(pieces));
     // With the length, a client detects an incomplete download.
     response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(len));
     Ok(response)
+}
+
+/// Records that a client has stored a backup. A download alone may have ended on a full disk.
+pub async fn confirm(
+    parts: AdminState,
+    Extension(requester): Extension<AuthenticatedCaller>,
+) -> Result<Response> {
+    parts.cluster.require_server()?;
+    parts.cluster.record_backup(&requester).await.map_err(AdminError::from)?;
+    Ok(json(&serde_json::json!({})))
 }
 
 /// Restores the backup in the body, either completely or not at all.

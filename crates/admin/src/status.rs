@@ -68,6 +68,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
             && status.role == Role::Server
             && state.identity().root.is_some()
             && !cluster.has_backup_key,
+        backup_age_s: storage::backup_age_s(cluster).filter(|_| may_read_agent),
         cluster_id: format!("{:032x}", state.identity().cluster),
         history_id: format!("{:016x}", state.identity().lineage),
         imported_source: state.imported_source(),

@@ -1,4 +1,4 @@
-//! Reads the usage of memory and disk, for `/status` and the metrics.
+//! Reads the usage of memory and disk, and the age of the last backup, for `/status` and the metrics.
 
 use remora_admin_api::{LimitedBy, Meter, Storage};
 use remora_cluster::{Cluster, is_clearly_below, largest_quota};
@@ -36,6 +36,11 @@ pub(super) fn read(cluster: &Cluster) -> Storage {
         memory_used: memory::budget().resident() as u64,
         low_disks: low_disks.map(|id| id.0).collect(),
     }
+}
+
+pub(super) fn backup_age_s(cluster: &Cluster) -> Option<u64> {
+    let saved = cluster.snapshot().last_backup()?;
+    Some(cluster.unix_time().as_secs().saturating_sub(saved))
 }
 
 fn shortage(server: NodeId, resource: Resource) -> LimitedBy {
@@ -103,6 +108,7 @@ pub(super) fn readings(cluster: &Cluster) -> Vec<Reading> {
         ("remora_storage_disk_low", "1 while other files almost fill the volume", is_disk_low),
         ("remora_storage_replica_bytes", "Memory of an edge's or relay's data", used(replica)),
         ("remora_storage_replica_max_bytes", "Size above which it replicates less", max(replica)),
+        ("remora_backup_age_seconds", "Age of the cluster's last backup", backup_age_s(cluster)),
         ("remora_memory_limit_bytes", "Memory that this agent may use", Some(memory)),
         ("remora_memory_used_bytes", "Resident anonymous memory of this agent", Some(memory_used)),
         ("remora_memory_traffic_bytes", "Memory held for clients", Some(traffic)),

@@ -11,6 +11,7 @@ mod scheduler;
 mod tests;
 mod traffic;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::Query;
@@ -21,15 +22,16 @@ use axum::{Extension, Router};
 use serde::{Deserialize, Serialize};
 
 use remora_access::{Caller, Denied, Level, RequiredPermission, Resource};
+use remora_admin_api::{FileProgress, KeyRead};
 use remora_cluster::Consistency;
 use remora_identity::digest_of;
-use remora_model::{Index, KeyRange, Position, Revision};
+use remora_model::{Index, KeyRange, NodeId, Position, Revision};
 
 use super::cluster::{ApiError, Result, refer_to_server};
 use super::credentials::Reader;
 use super::{AdminParts, AdminState, json};
 use audience::Audience;
-use scheduler::Scheduler;
+pub(super) use scheduler::Scheduler;
 
 /// What a server asks. It travels as JSON, and an agent ignores a question that it does not know.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +59,6 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
         .route("/status/cluster/traffic", get(show_traffic))
         .route("/status/cluster/calls", get(show_calls))
         .route("/status/cluster/files", get(show_files))
-        .route_layer(Extension(Scheduler::default()))
         .route_layer(from_fn_with_state(parts.clone(), refer_to_server))
 }
 
@@ -76,6 +77,19 @@ fn answer(parts: &AdminParts, question: &[u8]) -> Option<Vec<u8>> {
         Question::FilesWithKeys => serde_json::to_vec(&files(true)),
     };
     answer.ok()
+}
+
+/// Returns the keys that the files of each agent read, for the agents that answer.
+pub(super) async fn key_reads(
+    parts: &AdminParts,
+    scheduler: &Scheduler,
+) -> Result<BTreeMap<NodeId, Vec<KeyRead>>> {
+    let results = scheduler.ask(parts, Question::FilesWithKeys, false).await?;
+    let reads = results.answers.iter().map(|(agent, answer)| {
+        let files: Vec<FileProgress> = serde_json::from_slice(answer).unwrap_or_default();
+        (*agent, files.into_iter().flat_map(|file| file.reads).collect())
+    });
+    Ok(reads.collect())
 }
 
 /// Returns the caller, unless it may read no agent at all: a survey makes every agent work.

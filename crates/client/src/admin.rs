@@ -7,8 +7,8 @@ use http::{Method, StatusCode};
 use remora_admin_api::{
     AclRequest, AclSettings, AgentCa, ClusterSettings, DrainResponse, EjectRequest, ExcludedName,
     FinishRequest, ImportParams, InstanceName, JoinTokenRequest, JoinTokenSummary, NewJoinToken,
-    RemoveResponse, RestoreResponse, RetireResponse, RevokeResponse, RotateRequest, ServerList,
-    SettingsRequest, TransferRequest, TransferResponse,
+    RemoveResponse, RestoreResponse, RestoreSummary, RestoredKeys, RetireResponse, RevokeResponse,
+    RotateRequest, ServerList, SettingsRequest, TransferRequest, TransferResponse,
 };
 use remora_model::{Feature, TokenId};
 use remora_state::ImportSummary;
@@ -117,9 +117,45 @@ impl Client {
         self.send_json(Method::POST, "/admin/agent/readmit", instance).await?.check()
     }
 
+    /// The cluster counts it as saved only after [`Client::confirm_backup`].
     pub async fn download_backup(&self) -> Result<BodyStream<'_>> {
-        let request = self.request(Method::GET, "/admin/snapshot").await?;
+        let request = self.request(Method::GET, "/admin/snapshot?unconfirmed").await?;
         self.stream(request.timeout(TRANSFER_TIMEOUT)).await
+    }
+
+    /// Does nothing on a server of a release that records no backups.
+    pub async fn confirm_backup(&self) -> Result {
+        let reply = self.send(Method::POST, "/admin/snapshot/saved", Vec::new()).await?;
+        if reply.status == StatusCode::NOT_FOUND { Ok(()) } else { reply.check() }
+    }
+
+    /// Returns what a restore would change: that of the keys with a prefix, or that of everything.
+    /// Returns `None` if the server's release cannot tell.
+    pub async fn preview_restore(
+        &self,
+        backup: File,
+        prefix: Option<&str>,
+        allow_open: bool,
+        on_progress: impl Fn(usize) + Send + 'static,
+    ) -> Result<Option<RestoreSummary>> {
+        // The rejection of an unread upload would be lost with the connection.
+        let probe = self.fetch("/admin/snapshot/preview").await?;
+        if probe.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let prefix = prefix.map(|it| format!("&prefix={}", escape(it))).unwrap_or_default();
+        let path = format!("/admin/snapshot/preview?allow_open={allow_open}{prefix}");
+        self.upload(&path, backup, on_progress).await?.json().map(Some)
+    }
+
+    pub async fn restore_keys(
+        &self,
+        backup: File,
+        prefix: &str,
+        on_progress: impl Fn(usize) + Send + 'static,
+    ) -> Result<RestoredKeys> {
+        let path = format!("/admin/snapshot/keys?prefix={}", escape(prefix));
+        self.upload(&path, backup, on_progress).await?.json()
     }
 
     /// Fails if the agent is not a server, or the caller is not an operator. The agent would reject

@@ -5,6 +5,7 @@
 mod acl;
 mod admin;
 mod agent;
+mod agents;
 mod catalog;
 mod cluster_view;
 mod document;
@@ -36,6 +37,7 @@ use serde::de::DeserializeOwned;
 use remora_admin_api::Referral;
 use remora_model::limits;
 
+use agents::Agents;
 use reply::Reply;
 
 pub use acl::{NewToken, Object, ObjectKind};
@@ -83,6 +85,8 @@ fn follow_within_agent(attempt: Attempt<'_>) -> Action {
 
 pub struct Config {
     pub endpoint: Endpoint,
+    /// Other agents over TCP, for the case that the first is down or has no quorum.
+    pub fallbacks: Vec<Endpoint>,
     pub tls: rustls::ClientConfig,
     /// The header that carries the caller's token.
     pub authorization: Option<HeaderValue>,
@@ -93,7 +97,7 @@ pub struct Config {
 }
 
 pub struct Client {
-    endpoint: Endpoint,
+    agents: Agents,
     http: reqwest::Client,
     has_token: bool,
     /// True if requests that meet an overload or an election are repeated.
@@ -105,7 +109,8 @@ pub struct Client {
 
 impl Client {
     pub fn new(config: Config) -> reqwest::Result<Client> {
-        let Config { endpoint, tls, authorization, user, datacenter, explain_referral } = config;
+        let Config { endpoint, fallbacks, tls, authorization, user, datacenter, explain_referral } =
+            config;
         // Agents treat the anonymous token as none, and do not tell it about hidden rows.
         let has_token = authorization.as_ref().is_some_and(|value| value != "Bearer anonymous");
         let headers = HeaderMap::from_iter(authorization.map(|value| (AUTHORIZATION, value)));
@@ -119,7 +124,8 @@ impl Client {
             builder = builder.unix_socket(socket.clone());
         }
         let http = builder.build()?;
-        Ok(Client { endpoint, http, has_token, retries: false, user, datacenter, explain_referral })
+        let agents = Agents::new(endpoint, fallbacks);
+        Ok(Client { agents, http, has_token, retries: false, user, datacenter, explain_referral })
     }
 
     pub fn datacenter(&self) -> Option<&str> {
@@ -146,7 +152,7 @@ impl Client {
 
     /// Returns the error for a response that no agent would send.
     pub fn unexpected_response(&self) -> Error {
-        Error::Unexpected { agent: self.endpoint.label.clone() }
+        Error::Unexpected { agent: self.agents.current().label.clone() }
     }
 
     /// Sends a GET request, and decodes a successful response.
@@ -200,7 +206,7 @@ impl Client {
         while let Some(chunk) = response.chunk().await.map_err(|error| self.failure(&error))? {
             reply.body.extend_from_slice(&chunk);
             if reply.body.len() > max {
-                return Err(Error::TooLarge { agent: self.endpoint.label.clone() });
+                return Err(Error::TooLarge { agent: self.agents.current().label.clone() });
             }
         }
         Ok(reply)
@@ -208,7 +214,7 @@ impl Client {
 
     fn failure(&self, error: &reqwest::Error) -> Error {
         let failure = TransportFailure::classify(error);
-        Error::Transport { agent: self.endpoint.label.clone(), failure }
+        Error::Transport { agent: self.agents.current().label.clone(), failure }
     }
 }
 
@@ -223,6 +229,7 @@ mod tests {
         let address = remora_net::reserve_port().unwrap().to_string();
         let config = Config {
             endpoint: parse_endpoint(&address, false).unwrap(),
+            fallbacks: Vec::new(),
             tls: ClientFiles::default().config().unwrap(),
             authorization: None,
             user: None,

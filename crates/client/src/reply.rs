@@ -52,7 +52,7 @@ impl<'a> Reply<'a> {
 
     pub(crate) fn error(&self) -> Error {
         let Reply { client, status, path, .. } = self;
-        let agent = &client.endpoint.label;
+        let agent = &client.agents.current().label;
         let has_token = client.has_credentials();
         let message = body_message(&self.body);
         let rejection = Rejection { agent, path, has_token, status: *status, message: &message };

@@ -17,6 +17,8 @@ pub enum Probe {
     Instances,
     /// The agent has everything that was acknowledged before. This needs a quorum.
     LinearizableRead,
+    /// Another server may stop without the loss of the quorum.
+    Startup,
 }
 
 /// An instance in the catalog, with what decides whether its deregistration lasts.
@@ -90,6 +92,7 @@ impl Client {
             Probe::Registered => "/readyz/registered",
             Probe::Instances => "/readyz/instances",
             Probe::LinearizableRead => "/readyz/linearizable_read",
+            Probe::Startup => "/readyz?startup",
         };
         self.fetch(path).await?.check()
     }

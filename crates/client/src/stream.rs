@@ -82,7 +82,7 @@ impl BodyStream<'_> {
                 None => return Ok(Some(std::mem::take(&mut self.rest))),
             }
             if self.rest.len() > limits::CLI_RESPONSE {
-                return Err(Error::TooLarge { agent: self.client.endpoint.label.clone() });
+                return Err(Error::TooLarge { agent: self.client.agents.current().label.clone() });
             }
         }
     }

@@ -38,7 +38,8 @@ impl Client {
     /// Begins a request with the client's credentials. `path` is already percent-encoded.
     pub(crate) async fn request(&self, method: Method, path: &str) -> Result<RequestBuilder> {
         let path = self.in_datacenter(path)?;
-        let request = self.http.request(method, format!("{}{path}", self.endpoint.base));
+        let agent = self.agents.choose(&self.http).await;
+        let request = self.http.request(method, format!("{}{path}", agent.base));
         Ok(match self.login_token().await.map_err(|error| Error::Login(error.into()))? {
             Some(token) => request.bearer_auth(token),
             None => request,
@@ -62,7 +63,7 @@ impl Client {
         let since = Instant::now();
         let body = json!({ "name": user.name, "password": user.password.as_str() });
         let request =
-            self.http.post(format!("{}{}", self.endpoint.base, AuthenticateRequest::PATH));
+            self.http.post(format!("{}{}", self.agents.current().base, AuthenticateRequest::PATH));
         let AuthenticateResponse { token, .. } =
             match self.exchange(request.json(&body)).await?.json() {
                 Err(error) if error.has_reason(Reason::AuthDisabled) => return Ok(None),

@@ -92,7 +92,7 @@ pub struct File {
 
 impl File {
     /// Returns every path in the config, with its key.
-    pub(super) fn paths(&mut self) -> Vec<(&'static str, &mut PathBuf)> {
+    pub fn paths(&mut self) -> Vec<(&'static str, &mut PathBuf)> {
         let mut paths = vec![
             ("data_dir", self.data_dir.as_mut()),
             ("service_dir", self.service_dir.as_mut()),

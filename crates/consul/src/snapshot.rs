@@ -47,7 +47,9 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
     // The backup may have to wait for another one.
     drop(view.state);
     let backup = call.frontend.cluster.back_up_at(consistency, &call.requester).await;
-    let (len, pieces) = pack_archive(backup.map_err(save_failure)?, term, index);
+    let backup = backup.map_err(save_failure)?;
+    let backup = call.frontend.cluster.record_once_sent(backup, &call.requester);
+    let (len, pieces) = pack_archive(backup, term, index);
     let response = response::with_body(Body::from_stream(pieces));
     let mut response = response::with_freshness(response, &view.freshness);
     let headers = response.headers_mut();

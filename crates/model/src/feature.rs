@@ -91,6 +91,8 @@ pub enum Feature {
     ReturningServers,
     /// Agents answer the surveys of servers.
     Surveys,
+    /// `Command::BackupSaved`.
+    BackupTime,
 }
 
 impl Feature {
@@ -116,7 +118,7 @@ impl Feature {
             | RestoreKeepsSemaphores
             | ImportedTokens => 7,
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
-            | ReturningServers | Surveys => 8,
+            | ReturningServers | Surveys | BackupTime => 8,
         }
     }
 }
@@ -170,6 +172,7 @@ mod tests {
             (NamedTokens, 8),
             (ReturningServers, 8),
             (Surveys, 8),
+            (BackupTime, 8),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

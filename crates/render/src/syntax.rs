@@ -36,7 +36,8 @@ pub struct Syntax {
 impl Engine {
     /// Returns the engine that a file's name implies.
     pub fn of_file(path: &Path) -> Engine {
-        match path.extension().and_then(|extension| extension.to_str()) {
+        let extension = path.extension().map(|extension| extension.to_ascii_lowercase());
+        match extension.as_ref().and_then(|extension| extension.to_str()) {
             Some("ctmpl") => Engine::ConsulTemplate,
             Some("tmpl") => Engine::ConsulTemplateOrJinja,
             _ => Engine::Jinja,

@@ -126,6 +126,7 @@ impl State {
             Command::Autopilot { .. } => {
                 authorizer.check_rule(Resource::Operator, "", Level::Write)
             }
+            Command::BackupSaved(_) => authorizer.may(RequiredPermission::Backup),
             // Users and roles, history, and commands of operators.
             Command::Account(_)
             | Command::ConsulTxn(_)

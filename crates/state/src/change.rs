@@ -103,6 +103,8 @@ pub enum Change {
     MajorityCapacity(MajorityCapacity),
     /// Sent from feature level 8 on.
     Rotation(RotationChange),
+    /// The Unix time of the last backup. Servers only; from feature level 8 on.
+    BackupSaved(u64),
 }
 
 impl Changes {
@@ -122,6 +124,7 @@ impl Changes {
                     | Change::Password(..)
                     | Change::Secret(..)
                     | Change::ImportedToken(..)
+                    | Change::BackupSaved(_)
                     | Change::TokenPolicies(..)
                     | Change::Name(NameChange::TokenServices(..))
                     | Change::Name(NameChange::MemberToken(..))
@@ -162,6 +165,7 @@ impl Change {
                 | Change::Capacity(..)
                 | Change::MajorityCapacity(_)
                 | Change::Datacenter(_)
+                | Change::BackupSaved(_)
                 | Change::Link(_, LinkChange::TableIndexes(_))
         )
     }

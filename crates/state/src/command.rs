@@ -197,6 +197,9 @@ pub enum Command {
     MajorityCapacity(MajorityCapacity),
     /// Valid from `Feature::Rotation` on.
     Rotation(RotationCommand),
+    /// Records that a backup was saved at this Unix time, in seconds. Cluster time would not do: it
+    /// stops without a leader, while a backup keeps aging. Valid from `Feature::BackupTime` on.
+    BackupSaved(u64),
 }
 
 /// The occasion of a [`Command::Close`], which is applied in the same log entry.
@@ -254,6 +257,7 @@ impl Command {
             Command::Capacity(..) => Feature::Capacity.level(),
             Command::MajorityCapacity(_) => Feature::MajorityQuota.level(),
             Command::Rotation(_) => Feature::Rotation.level(),
+            Command::BackupSaved(_) => Feature::BackupTime.level(),
             Command::Datacenter(_) => Feature::Datacenter.level(),
             Command::LeaseExpireGrant { .. } => Feature::ExpireGrant.level(),
             Command::Kv(KvCommand::ReleaseAcquisition { .. }) => {

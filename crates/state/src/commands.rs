@@ -218,6 +218,10 @@ fn evaluate(
             change_set.push(Change::Datacenter(name.clone()));
             Ok(Outcome::Done)
         }
+        Command::BackupSaved(time) => {
+            change_set.push(Change::BackupSaved(*time));
+            Ok(Outcome::Done)
+        }
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),

@@ -231,6 +231,8 @@ pub struct State {
     staging: Option<Staging>,
     /// Servers only: the last import of etcd's data.
     import: Option<Arc<ImportRecord>>,
+    /// Servers only: the Unix time of the last backup, in seconds.
+    last_backup: Option<u64>,
 }
 
 impl Default for State {
@@ -292,6 +294,7 @@ impl State {
             imported_tokens: OrdMap::new(),
             staging: None,
             import: None,
+            last_backup: None,
         }
     }
 
@@ -488,6 +491,11 @@ impl State {
     /// Returns the backup that is being restored, as far as it was received.
     pub fn staging(&self) -> Option<&Staging> {
         self.staging.as_ref()
+    }
+
+    /// Returns the Unix time of the last backup in seconds, if this is a server's state.
+    pub fn last_backup(&self) -> Option<u64> {
+        self.last_backup
     }
 
     /// Returns etcd's revision at the last import.

@@ -33,6 +33,7 @@ impl Command {
             | Command::Unstage(_)
             | Command::Settings(_)
             | Command::Datacenter(_)
+            | Command::BackupSaved(_)
             | Command::MajorityCapacity(_)
             | Command::Capacity(..) => true,
             Command::Put(_)

@@ -18,6 +18,7 @@ use remora_client::{Document, NewToken};
 use remora_cluster::AclReset;
 use remora_text::units::count;
 
+use super::setup::rotate_token;
 use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::{CliError, Result};
 
@@ -55,6 +56,8 @@ enum Command {
     },
     /// Create the first management token; works only once
     Bootstrap(CommonArgs),
+    /// Replace the management token of a cluster of `remora init`; repeat it if it is interrupted
+    Rotate(rotate_token::Args),
     /// List, read, create, update and delete ACL tokens
     #[command(subcommand)]
     Token(token::Command),
@@ -81,6 +84,7 @@ pub(super) async fn run(args: &Args) -> Result {
             print_token(common, &common.api.open()?.bootstrap_acls(None).await?)
         }
         Some(Command::Reset { data_dir, common }) => reset(common, data_dir).await,
+        Some(Command::Rotate(args)) => rotate_token::run(args).await,
         Some(Command::Token(args)) => token::run(args).await,
         Some(Command::Policy(args)) => named::run(args).await,
         Some(Command::Role(args)) => named::run(args).await,

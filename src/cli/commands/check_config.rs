@@ -1,7 +1,7 @@
 //! `remora check-config FILE`: validates a config and its TLS files without starting an agent.
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Error;
 
@@ -21,10 +21,17 @@ pub(in crate::cli) struct Args {
 
 pub(super) fn run(args: &Args) -> Result {
     let file = remora_config::load(&args.file).map_err(CliError::usage)?;
+    check(file, &args.file)?;
+    println!("{}: valid", args.file.display());
+    Ok(())
+}
+
+/// Checks a loaded config as an agent on this host would. Errors name `path`.
+pub(super) fn check(file: File, path: &Path) -> Result {
     for warning in &file.warnings {
         note!("remora: warning: {warning}");
     }
-    let invalid = |error: Error| CliError::usage(error.context(args.file.display().to_string()));
+    let invalid = |error: Error| CliError::usage(error.context(path.display().to_string()));
     let resolved = resolve(file).map_err(|error| invalid(error.into()))?;
     if let Some(files) = &resolved.http.tls {
         let ends = files.check().map_err(|error| invalid(error.into()))?;
@@ -36,9 +43,7 @@ pub(super) fn run(args: &Args) -> Result {
     resolved.registration.check().map_err(|error| invalid(error.into()))?;
     resolved.dns.check(&resolved.registration.node).map_err(|error| invalid(error.into()))?;
     remora_config::check_host(&resolved).map_err(|error| invalid(error.into()))?;
-    remora_files::check(&resolved.files).map_err(|error| invalid(error.into()))?;
-    println!("{}: valid", args.file.display());
-    Ok(())
+    remora_files::check(&resolved.files).map_err(|error| invalid(error.into()))
 }
 
 /// Resolves the config. A missing default route is not its fault: configs are also checked in

@@ -7,7 +7,7 @@ use std::{env, fs};
 use anyhow::anyhow;
 use tokio::time::sleep;
 
-use remora_client::Probe;
+use remora_client::{Client, Probe};
 
 use crate::agent::Signals;
 use crate::cli::Result;
@@ -75,18 +75,24 @@ async fn check(args: &Args) -> Result {
         api.probe_failures(Probe::WithoutLeader).await?;
         return Ok(());
     }
-    // The agent can serve its app even while the cluster has no leader. A server passes the first
-    // probe before it has registered.
-    let instances = args.instances.then_some(Probe::Instances);
-    for probe in [Probe::WithoutLeader, Probe::Registered].into_iter().chain(instances) {
-        if let Some(failed) = api.probe_failures(probe).await? {
-            return Err(anyhow!("not ready: {}", failed.join("; ")).into());
-        }
-    }
+    require_ready(&api, args.instances).await?;
     if let Some(file) = &latch
         && let Err(error) = fs::write(file, "")
     {
         note!("remora: cannot write {}: {error}", file.display());
+    }
+    Ok(())
+}
+
+/// Fails with the reason unless the agent is ready. `instances` also requires a healthy instance.
+pub(super) async fn require_ready(api: &Client, instances: bool) -> Result {
+    // The agent can serve its app even while the cluster has no leader. A server passes the first
+    // probe before it has registered.
+    let instances = instances.then_some(Probe::Instances);
+    for probe in [Probe::WithoutLeader, Probe::Registered].into_iter().chain(instances) {
+        if let Some(failed) = api.probe_failures(probe).await? {
+            return Err(anyhow!("not ready: {}", failed.join("; ")).into());
+        }
     }
     Ok(())
 }

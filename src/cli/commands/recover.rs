@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use remora_cluster::ForceRecovery;
 use remora_identity::CertificateAuthority;
+use remora_state::{BackupHead, State};
 use remora_text::units::count;
 
 use super::snapshot::read_backup;
@@ -34,35 +35,44 @@ pub(in crate::cli) struct Args {
     /// Server of the backup that this directory is for
     #[arg(long, value_name = "NAME", requires = "backup")]
     node: Option<String>,
-    /// Further address at which no server may run, besides those in the backup; may be repeated
-    #[arg(long, value_name = "HOST:PORT", requires = "backup")]
+    /// Further address at which no server may run, besides the known ones; may be repeated
+    #[arg(long, value_name = "HOST:PORT")]
     join: Vec<String>,
-    /// Do not ask for confirmation, and do not check that the backup's servers are gone
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
 
 pub(super) async fn run(args: &Args) -> Result {
     let survivor = match (&args.backup, &args.key, &args.node) {
-        (Some(backup), Some(key), Some(node)) => open_backup(args, backup, key, node).await?,
-        _ => open_survivor(args)?,
+        (Some(backup), Some(key), Some(node)) => {
+            let (head, state) = read_backup(backup)?;
+            let backup = Backup { head: &head, state, key, node };
+            backup.open(&args.data_dir, &args.join).await?
+        }
+        _ => open_survivor(args).await?,
     };
     let name = survivor.name.clone();
-    let recovered = survivor.recover().await;
-    // A recovery that has failed may have written files, too.
-    let returned = data_dir_owner::return_files(&args.data_dir);
-    recovered?;
-    returned.with_context(|| {
-        let dir = args.data_dir.display();
-        format!("the recovery is done, but the agent's user does not own all files in {dir}")
-    })?;
+    complete(survivor, &args.data_dir).await?;
     output::print(&format!(
         "{name} is the only server now. Start its agent. Then move the others' data directories \
          aside, and start each with a new token from `remora servers add` or `join-token --role server`."
     ))
 }
 
-fn open_survivor(args: &Args) -> Result<ForceRecovery> {
+/// Makes the server the only one, and leaves its files to the agent's user.
+pub(super) async fn complete(survivor: ForceRecovery, data_dir: &Path) -> Result {
+    let recovered = survivor.recover().await;
+    // A recovery that has failed may have written files, too.
+    let returned = data_dir_owner::return_files(data_dir);
+    recovered?;
+    Ok(returned.with_context(|| {
+        let dir = data_dir.display();
+        format!("the recovery is done, but the agent's user does not own all files in {dir}")
+    })?)
+}
+
+async fn open_survivor(args: &Args) -> Result<ForceRecovery> {
     let survivor = ForceRecovery::open(&args.data_dir).map_err(|error| {
         CliError::from(error).with_hint(data_dir_owner::access_hint(&args.data_dir))
     })?;
@@ -70,41 +80,69 @@ fn open_survivor(args: &Args) -> Result<ForceRecovery> {
     if !args.yes && !confirmed(survivor.name.as_str())? {
         return Err(CliError::usage(anyhow!("nothing was changed")));
     }
+    require_no_server(survivor.state(), &args.join).await?;
     Ok(survivor)
 }
 
-async fn open_backup(args: &Args, backup: &Path, key: &Path, node: &str) -> Result<ForceRecovery> {
-    let (head, state) = read_backup(backup)?;
-    let authority = read_authority(key, &head.sealed_authority)
-        .with_context(|| format!("--key {}", key.display()))?;
-    if !state.identity().root.is_some_and(|root| authority.has_had_root(root)) {
-        return Err(anyhow!("--key {} is of another cluster than the backup", key.display()).into());
-    }
-    if ![state.identity().root, state.rotation().next_root()].contains(&Some(authority.root())) {
-        note!(
-            "the backup is older than the last rotation of the agents' CA, so new agents would \
-             accept the old CA. After the recovery, run `remora agent-ca rotate` and `finish` again"
-        );
-    }
-    let Some(server) =
-        state.servers().find(|it| it.name.as_str().eq_ignore_ascii_case(node)).cloned()
-    else {
-        let names: Vec<&str> = state.servers().map(|it| it.name.as_str()).collect();
-        return Err(anyhow!("--node {node}: the backup's servers are {}", names.join(", ")).into());
-    };
-    if !args.yes {
-        let addresses = state.servers().map(|it| it.peer_addr.to_string());
-        try_join_all(addresses.chain(args.join.iter().cloned()).map(require_gone)).await?;
-    }
-    Ok(ForceRecovery::from_backup(&args.data_dir, state, &server, &authority)?)
+/// A server of a backup, with the key that opens the backup's CA.
+pub(super) struct Backup<'a> {
+    pub(super) head: &'a BackupHead,
+    pub(super) state: State,
+    pub(super) key: &'a Path,
+    pub(super) node: &'a str,
 }
 
-/// Edges prefer a recovered server to the cluster that it was copied from, and never return.
-async fn require_gone(address: String) -> anyhow::Result<()> {
+impl Backup<'_> {
+    /// Prepares the empty data directory. No server may run at the addresses in `join` either.
+    pub(super) async fn open(self, data_dir: &Path, join: &[String]) -> Result<ForceRecovery> {
+        let Backup { head, state, key, node } = self;
+        let authority = read_authority(key, &head.sealed_authority)
+            .with_context(|| format!("the key {}", key.display()))?;
+        if !state.identity().root.is_some_and(|root| authority.has_had_root(root)) {
+            let key = key.display();
+            return Err(anyhow!("the key {key} is of another cluster than the backup").into());
+        }
+        if ![state.identity().root, state.rotation().next_root()].contains(&Some(authority.root()))
+        {
+            note!(
+                "the backup is older than the last rotation of the agents' CA, so new agents would \
+                 accept the old CA. After the recovery, run `remora agent-ca rotate` and `finish` again"
+            );
+        }
+        let server = state.servers().find(|it| it.name.as_str().eq_ignore_ascii_case(node));
+        let Some(server) = server.cloned() else {
+            let names: Vec<&str> = state.servers().map(|it| it.name.as_str()).collect();
+            let names = names.join(", ");
+            return Err(anyhow!("the backup has no server {node}, only {names}").into());
+        };
+        require_no_server(&state, join).await?;
+        note!(
+            "remora: warning: the tokens, passwords and agents that were revoked after this backup \
+             will be valid again: revoke them once more"
+        );
+        Ok(ForceRecovery::from_backup(data_dir, state, &server, &authority)?)
+    }
+}
+
+/// Fails if anything listens at the address of a server. Both sides would take writes, and edges
+/// prefer a recovered server to the cluster that it came from, and never return.
+///
+/// An open port suffices, because a server that hangs or has no quorum now may have one later. The
+/// survivor's own address counts too: its directory may be a copy.
+async fn require_no_server(state: &State, further: &[String]) -> anyhow::Result<()> {
+    let known = state.servers().map(|it| (it.peer_addr.to_string(), format!(" ({})", it.name)));
+    let addresses = known.chain(further.iter().map(|it| (it.clone(), String::new())));
+    let probes = addresses.map(async |(address, name)| {
+        let connection = timeout(PROBE_TIMEOUT, TcpStream::connect(&address)).await;
+        matches!(connection, Ok(Ok(_))).then(|| format!("{address}{name}"))
+    });
+    let running: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
     anyhow::ensure!(
-        !matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(&address)).await, Ok(Ok(_))),
-        "a server runs at {address}, and a recovery would split the cluster. If it has the data, add \
-         this server without a backup; otherwise stop it, and move its data directory away"
+        running.is_empty(),
+        "nothing was changed: a server runs at {}, and a recovery would split the cluster. If `remora \
+         status` shows a leader there, you need no recovery: add this server to that cluster. \
+         Otherwise stop every server first",
+        running.join(", ")
     );
     Ok(())
 }

@@ -9,7 +9,7 @@ use remora_admin_api::{ClusterSettings, Server, SettingsRequest};
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
-use super::setup::add_server;
+use super::setup::{add_server, init};
 use crate::cli::Result;
 use crate::cli::console::output::{self, CommonArgs};
 
@@ -44,7 +44,7 @@ enum Command {
     Add(add_server::Args),
     /// Remove a server from the cluster permanently
     Remove {
-        /// Name or ID of the server
+        /// Name or ID of the server, or its host as for `servers add`
         server: String,
         #[command(flatten)]
         common: CommonArgs,
@@ -130,7 +130,12 @@ async fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
 }
 
 async fn remove(common: &CommonArgs, server: &str) -> Result {
-    let response = common.api.open()?.remove_server(server).await?;
+    let api = common.api.open()?;
+    let members = api.servers().await?.value.servers;
+    let is_member = |name: &&String| members.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let names = [vec![server.to_owned()], init::node_names(server)].concat();
+    let server = names.iter().find(is_member).map_or(server, String::as_str);
+    let response = api.remove_server(server).await?;
     super::revoke::warn_unless_excluded(response.excluded);
     common.output.print(&response, &format!("removed server {}", printable(server)))
 }

@@ -1,10 +1,13 @@
-//! `remora init`, `servers add` and `app`, which write directories that are installed on hosts.
+//! `remora init`, `servers add` and `app`, which write directories that are installed on hosts,
+//! and the commands that install and maintain those.
 
 pub(super) mod add_server;
 pub(super) mod app;
 mod app_plan;
 mod cluster_dir;
 pub(super) mod init;
+pub(super) mod install;
+pub(super) mod rotate_token;
 
 use std::fs::Permissions;
 use std::io::Write as _;

@@ -12,7 +12,7 @@ deploy app-web $host >log
 grep '^unchanged' log
 grep 'app-web holds secrets: delete it' log
 for arguments in --froce '--force extra' --remove --restore '--restore missing'; do
-    fails usage: deploy app-web $host "$arguments"
+    ssh $host "app-web/install $arguments; [ \$? = 2 ]"
 done
 fails 'directory of a server' deploy app-web $host --restore /etc/hostname
 fails 'has that app' deploy app-web $host --remove web
@@ -36,6 +36,13 @@ for services in '\n  - name: "A" # first\n    checks:\n      - name: c\n  - { me
     fails 'lose these apps: a b$' deploy app-web $host
 done
 scp app-web/remora.yaml $host:/etc/remora/
+
+# A directory of the last release installs with its own script, and the next one replaces it.
+cp -r app-web app-released
+cp "$REPO/tests/hosts/install-0.3.0" app-released/install
+echo 'meta: { installer: released }' >>app-released/remora.yaml
+deploy app-released $host | grep '^installed; the agent is ready'
+deploy app-web $host | grep '^installed; the agent is ready'
 
 # A second app comes and goes, and a token is replaced by one of another CA.
 echo '{ service: "web:8080/", keys: [web/] }' >web.yaml

@@ -115,5 +115,7 @@ fails 'another key' deploy other/s1.example s1.example --restore last.backup
 fails 'not restored' deploy cluster/s1.example s1.example --restore /etc/hostname
 [ "$(footprint s1.example)" = "$before" ]
 cp other/s1.example/api-ca.key cluster/s1.example/authority # As if left from an earlier restore.
-deploy cluster/s1.example s1.example --restore last.backup
+cp other/s1.example/management-token cluster/s1.example/ # As if rotated after the backup.
+deploy cluster/s1.example s1.example --restore last.backup 2>&1 | tee log
+grep "older than this directory's management token" log
 [ "$(remora kv get web/color)" = blue ]

@@ -18,7 +18,7 @@ use super::prometheus::Prometheus;
 type Series = (&'static str, &'static str, &'static str);
 
 /// Each alert, with the series that make it fire.
-const CONDITIONS: [(&str, &[Series]); 28] = [
+const CONDITIONS: [(&str, &[Series]); 29] = [
     ("RemoraAgentDown", &[("up{job='remora'}", "0x20", "1x20")]),
     ("RemoraNoLeader", &[("etcd_server_has_leader", "0x20", "1x20")]),
     ("RemoraLeaderChanges", &[("etcd_server_leader_changes_seen_total", "0+1x20", "1x20")]),
@@ -83,6 +83,7 @@ const CONDITIONS: [(&str, &[Series]); 28] = [
     ),
     ("RemoraUpstreamFull", &[("remora_proxy_refused_total{service='web'}", "0+60x20", "0x20")]),
     ("RemoraFileWaits", &[("remora_files_waiting{file='a'}", "1x20", "0x20")]),
+    ("RemoraBackupOld", &[("remora_backup_age_seconds", "100000x20", "86400x20")]),
     ("RemoraFileFails", &[("remora_files_failures_total{file='a'}", "0+1x20", "0x20")]),
     ("RemoraReloadFails", &[("remora_files_reload_failures_total", "0+1x20", "0x20")]),
     ("RemoraTlsFilesInvalid", &[("remora_http_tls_stale", "1x20", "0x20")]),

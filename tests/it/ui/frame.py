@@ -46,6 +46,14 @@ def accessible(browser, address):
     assert not hidden, hidden
 
 
+def backup_age(browser, address):
+    visit(browser, address)
+    shows(browser, "Storage")
+    lacks(browser, "Last backup")
+    api(address, "POST", "/admin/snapshot/saved")
+    shows(browser, "Last backup")
+
+
 def files_and_log(browser, address):
     config = os.environ["AGENT_CONFIG"]
     visit(browser, address, "files")

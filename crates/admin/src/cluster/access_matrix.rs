@@ -12,8 +12,11 @@ use super::endpoints;
 use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
-const ENDPOINTS: [(&str, &str, &str); 18] = [
+const ENDPOINTS: [(&str, &str, &str); 21] = [
     ("/admin/snapshot", "GET PUT", ""),
+    ("/admin/snapshot/saved", "POST", ""),
+    ("/admin/snapshot/preview", "PUT", ""),
+    ("/admin/snapshot/keys", "PUT", ""),
     ("/admin/import/etcd", "PUT", ""),
     ("/admin/join-token", "POST", "{}"),
     ("/admin/join-tokens", "GET", ""),
@@ -216,7 +219,7 @@ async fn a_rule_for_reading_opens_only_its_lists() {
     for (rules, expected) in [
         (r#"operator = "read""#, &["GET /admin/servers"][..]),
         (r#"acl = "read""#, &["GET /admin/join-tokens", "GET /admin/exclusions", "GET /admin/acl"]),
-        (r#"backup = "read""#, &["GET /admin/snapshot"]),
+        (r#"backup = "read""#, &["GET /admin/snapshot", "POST /admin/snapshot/saved"]),
     ] {
         let harness = harness();
         harness.with_tokens().await;

@@ -42,7 +42,7 @@ pub(super) struct Results {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Scheduler {
+pub(crate) struct Scheduler {
     /// Held during a survey. It has the time before which the next one must not begin.
     turn: Arc<tokio::sync::Mutex<Option<Instant>>>,
     /// Oldest first.

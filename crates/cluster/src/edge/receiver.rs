@@ -280,8 +280,9 @@ impl ReplicationReceiver {
         self.upstream.send_modify(|last| last.iter_mut().for_each(|it| it.is_replaced = true));
         let text = format!(
             "{addr} in `cluster.join` leads to a different cluster, and no server of this agent's \
-             cluster is reachable. If the servers were installed again, restart this agent without \
-             its old data_dir, and with a join token of the new cluster"
+             cluster is reachable. If the servers were installed again, restore them with \
+             `install --restore BACKUP`, and this agent returns by itself. To keep the new cluster \
+             instead, restart this agent with an empty data_dir and a join token of that cluster"
         );
         let board = &self.context.status_board;
         if !board.contains(OTHER_CLUSTER) {

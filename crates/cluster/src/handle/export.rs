@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _};
 
 use remora_access::RequiredPermission;
-use remora_model::Revision;
-use remora_state::{KeyHash, State};
+use remora_model::{Feature, Revision};
+use remora_state::{Command, KeyHash, State};
 
 use super::{Cluster, Consistency};
 use crate::edge::export_client;
 use crate::membership::login::AuthenticatedCaller;
+use crate::peer::error::ProposeError;
 use crate::peer::export::{Backup, ExportError, ExportKind, Request};
 
 impl Cluster {
@@ -68,6 +69,33 @@ impl Cluster {
                 self.until_denied(&requester.caller, |it| it.may(RequiredPermission::Backup));
             Ok(Backup { len, pieces: pieces.take_until(denied).boxed() })
         })
+    }
+
+    /// Records that a backup has been saved now, if the cluster's feature level has that record.
+    pub async fn record_backup(&self, requester: &AuthenticatedCaller) -> Result<(), ProposeError> {
+        if self.snapshot().supports(Feature::BackupTime) {
+            self.propose_for(requester, Command::BackupSaved(self.unix_time().as_secs())).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes a backup count as saved once its last piece is sent, for a client that does not confirm it.
+    pub fn record_once_sent(&self, backup: Backup, requester: &AuthenticatedCaller) -> Backup {
+        let Backup { len, pieces } = backup;
+        let (cluster, requester, mut left) = (self.clone(), requester.clone(), len);
+        // Bytes are counted, because a body with a known length is not polled to its end.
+        let pieces = pieces.inspect_ok(move |piece| {
+            left = left.saturating_sub(piece.len() as u64);
+            if left == 0 {
+                let (cluster, requester) = (cluster.clone(), requester.clone());
+                tokio::spawn(async move {
+                    if let Err(error) = cluster.record_backup(&requester).await {
+                        tracing::warn!(%error, "cannot record the time of a backup");
+                    }
+                });
+            }
+        });
+        Backup { len, pieces: pieces.boxed() }
     }
 
     fn request(&self, requester: &AuthenticatedCaller, kind: ExportKind) -> Request {

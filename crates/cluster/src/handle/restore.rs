@@ -1,7 +1,7 @@
 //! Restores a backup: stages its pieces in the log, then replaces the state with one command.
 
 use std::pin::pin;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
@@ -113,14 +113,20 @@ impl Cluster {
     }
 
     /// Returns the safeguards of a replacement that this server proposes now.
-    pub(super) fn safeguards(&self) -> Safeguards {
+    pub fn safeguards(&self) -> Safeguards {
         let server = self.backend_slot.server();
-        let now = server.as_ref().map_or_else(SystemTime::now, |server| server.authenticator.now());
         Safeguards {
-            floor: Safeguards::floor_at(now.duration_since(UNIX_EPOCH).unwrap_or_default()),
+            floor: Safeguards::floor_at(self.unix_time()),
             access: server.and_then(|server| server.initial_access.clone()).unwrap_or_default(),
             allow_open: false,
         }
+    }
+
+    /// Returns the time of this agent's wall clock.
+    pub fn unix_time(&self) -> Duration {
+        let server = self.backend_slot.server();
+        let now = server.map_or_else(SystemTime::now, |server| server.authenticator.now());
+        now.duration_since(UNIX_EPOCH).unwrap_or_default()
     }
 }
 

@@ -307,6 +307,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::EventFire(_)
         | Command::Autopilot { .. }
         | Command::Acl(_)
+        | Command::BackupSaved(_)
         | Command::Alarm { .. } => CommandPermission::Clients,
         // The caller checks the inner command instead. A nested wrapper is rejected.
         Command::OnBehalfOf(_) => CommandPermission::Leader,

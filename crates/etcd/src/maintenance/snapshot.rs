@@ -18,7 +18,9 @@ pub(crate) fn snapshot(ctx: CallContext, _: SnapshotRequest) -> Answers {
 }
 
 async fn begin(ctx: CallContext) -> Result<Answers> {
-    let Backup { len, pieces } = ctx.frontend.cluster.back_up(&ctx.requester).await?;
+    let cluster = &ctx.frontend.cluster;
+    let backup = cluster.back_up(&ctx.requester).await?;
+    let Backup { len, pieces } = cluster.record_once_sent(backup, &ctx.requester);
     let (zeros, mut left) = (padding(len), len);
     // The padding has no message of its own, as in etcd.
     let padded = pieces.map(move |piece| {

@@ -11,11 +11,13 @@
 //! operator has set, the command is rejected and the current data stays.
 
 use super::change_set::ChangeSet;
-use super::{close, import, restore};
+use super::{close, import, restore, sessions};
 use crate::State;
 use crate::apply_changes::edit;
 use crate::change::Change;
-use crate::command::{Command, CommandRejected, Outcome, Proposal, Replacement, ReplacementSource};
+use crate::command::{
+    Command, CommandRejected, Outcome, Proposal, Replacement, ReplacementSource, Safeguards,
+};
 use crate::import_summary::ImportRejected;
 use crate::replacement::locks;
 
@@ -27,18 +29,7 @@ pub(super) fn replace(
     let base = change_set.base();
     match *source {
         ReplacementSource::Backup(id) => {
-            let backup = safeguards.prepare_backup(base, restore::read_staged(base, id)?);
-            let outcome = restore::apply_backup(change_set, &backup, *lineage);
-            close::keep_closed(change_set, &safeguards.access)?;
-            close::add_missing(change_set, &safeguards.access)?;
-            // Only a quota that the operator has set is checked here. An automatic one must not
-            // reject data that another cluster of the same size has held.
-            let needed = change_set.state().live_size();
-            if let Some(quota) = base.identity.settings.explicit_quota().filter(|it| needed > *it) {
-                let why = ImportRejected::Quota { needed, quota };
-                return Err(CommandRejected::Restore(why.to_string()));
-            }
-            Ok(outcome)
+            replace_by_backup(change_set, restore::read_staged(base, id)?, *lineage, safeguards)
         }
         ReplacementSource::Etcd { id, force } => {
             import::import_etcd(change_set, id, *lineage, force, Some(safeguards))
@@ -54,7 +45,44 @@ pub(super) fn replace(
     }
 }
 
+fn replace_by_backup(
+    change_set: &mut ChangeSet<'_>,
+    backup: State,
+    lineage: u64,
+    safeguards: &Safeguards,
+) -> Result<Outcome, CommandRejected> {
+    let base = change_set.base();
+    let backup = safeguards.prepare_backup(base, backup);
+    let outcome = restore::apply_backup(change_set, &backup, lineage);
+    close::keep_closed(change_set, &safeguards.access)?;
+    close::add_missing(change_set, &safeguards.access)?;
+    // Only a quota that the operator has set is checked here. An automatic one must not reject data
+    // that another cluster of the same size has held.
+    let needed = change_set.state().live_size();
+    if let Some(quota) = base.identity.settings.explicit_quota().filter(|it| needed > *it) {
+        let why = ImportRejected::Quota { needed, quota };
+        return Err(CommandRejected::Restore(why.to_string()));
+    }
+    Ok(outcome)
+}
+
 impl State {
+    /// Returns the state that the restore of `backup` would lead to. The code of the restore itself
+    /// computes it, so a preview cannot disagree with that.
+    pub fn preview_restore(
+        &self,
+        backup: State,
+        safeguards: &Safeguards,
+    ) -> Result<State, CommandRejected> {
+        self.require_level(backup.identity.level)?;
+        let mut change_set = ChangeSet::new(self, self.applied, self.stamp);
+        replace_by_backup(&mut change_set, backup, self.identity.lineage, safeguards)?;
+        sessions::end_invalidated(&mut change_set);
+        let mut restored = self.clone();
+        restored.apply_changes(&change_set.finish());
+        Ok(restored)
+    }
+
     /// Returns a backup of the state that the replacement would lead to. Below `Feature::Replace`,
     /// a [`Command::Restore`] of that backup stands in for the replacement.
     pub fn back_up_replaced(&self, replacement: Replacement) -> Result<Vec<u8>, CommandRejected> {

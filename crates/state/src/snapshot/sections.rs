@@ -94,6 +94,8 @@ const IMPORTED_TOKENS: u8 = 144;
 /// Both are absent below feature level 8.
 const TOKEN_NAMES: u8 = 145;
 const FORMER_SERVERS: u8 = 146;
+/// Absent until a backup was saved at feature level 8.
+const LAST_BACKUP: u8 = 147;
 
 /// Writes every row of a part of the state.
 pub(super) fn write(
@@ -158,6 +160,7 @@ pub(super) fn write(
             state.imported_tokens.iter().try_for_each(|row| out.row(IMPORTED_TOKENS, &row))?;
             state.names.token_names.iter().try_for_each(|row| out.row(TOKEN_NAMES, &row))?;
             state.names.former_servers.iter().try_for_each(|row| out.row(FORMER_SERVERS, &row))?;
+            state.last_backup.iter().try_for_each(|time| out.row(LAST_BACKUP, time))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -294,6 +297,7 @@ impl Tables {
             TOKEN_INDEXES => load(rows, &mut self.state.names.token_indexes),
             TOKEN_NAMES => load(rows, &mut self.state.names.token_names),
             FORMER_SERVERS => load(rows, &mut self.state.names.former_servers),
+            LAST_BACKUP => each(rows, |time| self.state.last_backup = Some(time)),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {
                 self.import.get_or_insert_default().own_keys.insert(key);

@@ -200,6 +200,7 @@ impl Model {
             | Command::Alarm { .. }
             | Command::CompactForQuota
             | Command::Datacenter(_)
+            | Command::BackupSaved(_)
             | Command::Rotation(_)
             | Command::Capacity(..)
             | Command::MajorityCapacity(_)

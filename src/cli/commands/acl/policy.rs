@@ -45,5 +45,8 @@ fn rules(given: &str) -> Result<String> {
     }
     let bytes = read_value(given, limits::HTTP_BODY).map_err(|failure| usage(failure.error))?;
     let text = decode_text(&bytes).ok_or_else(|| usage(anyhow!("the rules are not text")))?;
+    if text.trim().is_empty() {
+        note!("remora: warning: the rules are empty, so the policy allows and denies nothing");
+    }
     Ok(text.into_owned())
 }

@@ -1,5 +1,6 @@
 //! `remora servers add`: prepares the directory of a new or replaced server of `remora init`.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
@@ -47,7 +48,8 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         let node = server.node(std::slice::from_ref(server));
         if let Some((other, _)) = configs.iter().find(|(_, config)| config["node"] == *node) {
             return Err(anyhow!(
-                "{} has the name {node}: specify that host, or another name",
+                "{} has the name {node}: specify that host, or another name. If that host was mistyped, \
+                 delete its directory first",
                 other.display()
             )
             .into());
@@ -71,7 +73,11 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     write(&target, CONFIG, serde_saphyr::to_string(&config).context(CONFIG)?)?;
     let admin = dir.join(ADMIN);
     if let Ok(env) = read(&admin.join("env")) {
-        write(&admin, "env", add_host(&env, &server.url_host()))?;
+        write(
+            &admin,
+            "env",
+            update_hosts(&env, &server.url_host(), |name| dir.join(name).exists()),
+        )?;
     }
     // Last, so that an interrupted run leaves no retired token in the directory.
     for id in earlier {
@@ -159,13 +165,17 @@ fn set_addresses(
     Some(())
 }
 
-/// Appends a host to the list in `admin/env`.
-fn add_host(env: &str, host: &str) -> String {
-    let lines = env.lines().map(|line| match line.strip_prefix("remora_servers=") {
-        Some(hosts) if !hosts.split([' ', '\'']).any(|known| known == host) => {
-            format!("{} {host}'\n", line.trim_end_matches('\''))
+/// Appends a host to the list in `admin/env`, and drops the names whose directories were deleted.
+fn update_hosts(env: &str, host: &str, has_dir: impl Fn(&str) -> bool) -> String {
+    let is_address = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let lines = env.lines().map(|line| {
+        let Some(list) = line.strip_prefix("remora_servers=") else { return format!("{line}\n") };
+        let known = list.trim_matches('\'').split_whitespace();
+        let mut hosts: Vec<&str> = known.filter(|it| is_address(it) || has_dir(it)).collect();
+        if !hosts.contains(&host) {
+            hosts.push(host);
         }
-        _ => format!("{line}\n"),
+        format!("remora_servers='{}'\n", hosts.join(" "))
     });
     lines.collect()
 }
@@ -173,6 +183,15 @@ fn add_host(env: &str, host: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mistyped_host_leaves_the_environment_with_its_directory() {
+        let env = "a=1\nremora_servers='s1 10.0.0.2 [fd00::3] s4.exmaple'\n";
+        let expected = "a=1\nremora_servers='s1 10.0.0.2 [fd00::3] s4.example'\n";
+        for env in [env, expected] {
+            assert_eq!(update_hosts(env, "s4.example", |name| name != "s4.exmaple"), expected);
+        }
+    }
 
     #[test]
     fn only_a_token_of_this_server_alone_is_retired() {

@@ -102,6 +102,12 @@ impl Server {
     }
 }
 
+/// Returns the names that `init` or `servers add` may have given to the server on this host.
+pub(in crate::cli) fn node_names(host: &str) -> Vec<String> {
+    let Ok(server) = Server::parse(host) else { return Vec::new() };
+    vec![server.slug(), server.node(std::slice::from_ref(&server))]
+}
+
 fn datacenter(text: &str) -> anyhow::Result<String> {
     ensure!(is_host(text) && !text.contains(['.', ':']), "expected one DNS label, such as dc1");
     Ok(text.to_lowercase())

@@ -11,7 +11,8 @@ use remora_model::limits;
 use remora_state::ImportSummary;
 use remora_text::units::{count, human_bytes};
 
-use super::{Source, Upload};
+use super::restore::Upload;
+use super::source::Source;
 use crate::cli::Result;
 use crate::cli::console::output;
 

@@ -110,12 +110,12 @@ fn meters(storage: &Storage) -> Vec<String> {
     texts.collect::<Vec<_>>().chunks(2).map(|pair| pair.join(", ")).collect()
 }
 
-/// Not a problem that fails `--check`: a cluster may do without a recovery of its edges.
+/// Neither fails `--check`: a cluster may do without backups, or without a recovery of its edges.
 fn backups(status: &AgentStatus) -> Vec<String> {
-    if !status.backups_lack_ca {
-        return Vec::new();
-    }
-    vec!["lack the agents' CA: set cluster.backup_key_file".to_owned()]
+    let age = status.backup_age_s.map(|age| human_duration(Duration::from_secs(age)));
+    let lack = "lack the agents' CA: set cluster.backup_key_file";
+    let lack = status.backups_lack_ca.then(|| lack.to_owned());
+    age.map(|age| format!("last saved {age} ago")).into_iter().chain(lack).collect()
 }
 
 fn link(LinkStatus { datacenter, state, age_ms, services, .. }: &LinkStatus) -> String {

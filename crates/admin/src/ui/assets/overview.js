@@ -119,6 +119,10 @@ function storageCard() {
     return h("li", { class: "entry", key: name },
       h("strong", null, label), h("div", null, `${bytes(used)} of ${bytes(max)}`), muted(`When full, ${effect}`));
   });
+  if (status.backup_age_s !== undefined) {
+    rows.push(h("li", { class: "entry", key: "backup" },
+      h("strong", null, "Last backup"), h("div", null, `${duration(status.backup_age_s)} ago`)));
+  }
   return rows.length > 0 && card({ title: "Storage" }, h("ul", { class: "entries storage" }, rows));
 }
 

@@ -1,0 +1,146 @@
+//! Finds the running apps and other clients that would notice a restore. Pure.
+//!
+//! An app is known by its agent: it uses the keys that the agent's files read, and presumably the
+//! keys and services that the agent's policies allow. Other clients are known only by what they hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use remora_access::{Resource, parse_rules};
+use remora_admin_api::{AffectedClient, KeyRead, Names, ReadScope};
+use remora_model::{AclId, KeyRange, Member, NodeId, Role, Source};
+use remora_state::{Key, State};
+
+use super::differences::{KeyChanges, key_name, token_label, tokens_only_in};
+
+/// The running agents that have the same services and policies.
+#[derive(Default)]
+struct App<'a> {
+    hosts: Names,
+    /// The keys that their files read, each with whether it is a prefix.
+    reads: BTreeSet<(&'a str, bool)>,
+}
+
+/// `after` supplies the rights after the restore, and `keys` its changes of keys.
+pub(super) fn apps(
+    before: &State,
+    after: &State,
+    keys: &KeyChanges,
+    reads: &BTreeMap<NodeId, Vec<KeyRead>>,
+) -> Vec<AffectedClient> {
+    let mut apps = BTreeMap::<_, App<'_>>::new();
+    for member in before.members().filter(|member| before.is_running(member)) {
+        let policies = before.policies_of(member.id).cloned();
+        let app = apps.entry((app_name(before, member), policies)).or_default();
+        app.hosts.push(|| member.name.to_string());
+        let reads = reads.get(&member.id).into_iter().flatten();
+        app.reads.extend(reads.map(|it| (it.name.as_str(), it.scope != ReadScope::Key)));
+    }
+    let mut affected = Vec::new();
+    for ((name, policies), app) in &apps {
+        let used = used_keys(before, keys, app, policies.as_deref().unwrap_or_default());
+        let (removed, changed): (Vec<_>, Vec<_>) =
+            used.into_iter().partition(|key| keys[*key].after.is_none());
+        let names = |keys: Vec<&Key>| keys.into_iter().map(|key| key_name(key)).collect::<Names>();
+        let mut effects =
+            vec![("loses the keys", names(removed)), ("gets other values of", names(changed))];
+        effects.extend(policies.iter().flat_map(|it| lost_rights(before, after, it)));
+        for (effect, names) in effects.into_iter().filter(|(_, names)| names.count > 0) {
+            let client = format!("{name} on {}", app.hosts);
+            affected.push(AffectedClient { client, effect: format!("{effect} {names}") });
+        }
+    }
+    affected
+}
+
+fn app_name(state: &State, member: &Member) -> String {
+    let node = member.name.folded();
+    let apps = state.instances_on_node(&node).filter(|it| it.source != Source::System);
+    let names: BTreeSet<String> = apps.map(|it| it.def.name.to_string()).collect();
+    if names.is_empty() { "the agent".to_owned() } else { Names::from_iter(names).to_string() }
+}
+
+/// Returns the changed keys that an app's files read, or that its policies allow.
+fn used_keys<'a>(
+    state: &State,
+    keys: &'a KeyChanges,
+    app: &App<'_>,
+    policies: &[AclId],
+) -> BTreeSet<&'a Key> {
+    let with_prefix = |prefix: Vec<u8>| {
+        let from = keys.range(Key::from(prefix.clone())..).map(|(key, _)| key);
+        from.take_while(move |key| key.starts_with(&prefix))
+    };
+    let read = app.reads.iter().flat_map(|&(name, is_prefix)| {
+        with_prefix(name.into()).take_while(move |key| is_prefix || key.len() == name.len())
+    });
+    let named = names_in_key_rules(state, policies).into_iter().flat_map(with_prefix);
+    read.chain(named.filter(|key| may_read(state, policies, key))).collect()
+}
+
+/// Returns the keys and prefixes that policies mention. They can allow no key outside those.
+fn names_in_key_rules(state: &State, policies: &[AclId]) -> BTreeSet<Vec<u8>> {
+    let rules = policies.iter().filter_map(|id| parse_rules(&state.acl().policy(*id)?.text).ok());
+    rules.flat_map(|rules| Vec::from_iter(rules.edges(Resource::Key))).collect()
+}
+
+fn may_read(state: &State, policies: &[AclId], key: &Key) -> bool {
+    state.acl().policies_read(policies, &KeyRange::one(key.clone()))
+}
+
+/// Returns the services and keys that an agent with these policies can read only before the restore.
+fn lost_rights(
+    before: &State,
+    after: &State,
+    policies: &Arc<[AclId]>,
+) -> [(&'static str, Names); 2] {
+    let [old, new] = [before, after].map(|it| it.acl().catalog_rights(policies, Role::Edge));
+    let services = before.service_names().map(|name| name.as_str());
+    let services = services.filter(|name| old != new && old.service(name) && !new.service(name));
+
+    let text = |state: &State, id: &AclId| state.acl().policy(*id).map(|it| it.text.clone());
+    let mut keys = BTreeSet::new();
+    if policies.iter().any(|id| text(before, id) != text(after, id)) {
+        for prefix in names_in_key_rules(before, policies) {
+            let named = after.keys_with_prefix(&prefix).map(|(key, _)| key);
+            let lost =
+                named.filter(|it| may_read(before, policies, it) && !may_read(after, policies, it));
+            keys.extend(lost.map(|key| key_name(key)));
+        }
+    }
+    [
+        ("may no longer look up", services.map(str::to_owned).collect()),
+        ("may no longer read", keys.into_iter().collect()),
+    ]
+}
+
+/// Returns the clients that lose an instance, a token, a user, a session or the keys of a lease.
+pub(super) fn other_clients(before: &State, after: &State) -> Vec<AffectedClient> {
+    let instances = before.service_names().filter_map(|name| {
+        let rows = before.instances(name.as_str()).map(|it| it.instance);
+        let lost = rows.filter(|row| after.instance(&row.node, &row.def.id).is_none());
+        let lost: Names = lost.map(|row| format!("{}/{}", row.node.as_str(), row.def.id)).collect();
+        let client = format!("the callers of {}", name.as_str());
+        (lost.count > 0).then(|| (client, format!("lose the instances {lost}")))
+    });
+    let tokens = tokens_only_in(before, after).filter(|_| after.requires_authentication());
+    let tokens = tokens
+        .map(|it| (format!("the clients with token {}", token_label(it)), "are denied".to_owned()));
+    let users = before.accounts().users().filter(|(name, _)| {
+        after.accounts().user(name).is_none() || after.password(name) != before.password(name)
+    });
+    let users = users
+        .map(|(name, _)| (format!("the clients of etcd user {name}"), "cannot log in".to_owned()));
+    let sessions = before.sessions().filter(|it| after.session(it.def.id).is_none()).map(|it| {
+        (format!("the client of session {} on {}", it.def.id, it.def.node), "loses it".to_owned())
+    });
+    let leases = before.leases().filter_map(|lease| {
+        let keys = before.lease_keys(lease.id);
+        let lost = keys.filter(|key| after.key(key).is_none_or(|row| row.lease != lease.id));
+        let lost: Names = lost.map(|key| key_name(key)).collect();
+        let client = format!("the client of lease {:x}", lease.id.0);
+        (lost.count > 0).then(|| (client, format!("loses the keys {lost}")))
+    });
+    let all = instances.chain(tokens).chain(users).chain(sessions).chain(leases);
+    all.map(|(client, effect)| AffectedClient { client, effect }).collect()
+}

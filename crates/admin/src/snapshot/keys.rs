@@ -1,0 +1,123 @@
+//! `/admin/snapshot/keys`: restores keys alone, by ordinary writes.
+//!
+//! History continues, so watchers see each change, and nothing but the keys is touched. In return it
+//! is not atomic: after an interruption, a second call writes what is still missing.
+
+use std::collections::BTreeSet;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::Query;
+use axum::response::Response;
+use http::StatusCode;
+use serde::Deserialize;
+
+use remora_admin_api::RestoredKeys;
+use remora_cluster::{AuthenticatedCaller, Cluster};
+use remora_model::limits;
+use remora_state::{Command, ConsulTxnOp, KeyOp, KeyPut, OpError, Outcome};
+
+use super::differences::{self, KeyChange, KeyChanges};
+use super::upload::Transition;
+use super::{Limiter, admit};
+use crate::cluster::{ApiError, Result};
+use crate::{AdminState, json};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Params {
+    /// Required, so that no mistake restores all keys.
+    prefix: String,
+    #[serde(rename = "token")]
+    _token: Option<String>,
+}
+
+pub async fn restore(
+    parts: AdminState,
+    Extension(limiter): Limiter,
+    Extension(requester): Extension<AuthenticatedCaller>,
+    Query(Params { prefix, .. }): Query<Params>,
+    body: Body,
+) -> Result<Response> {
+    let permit = admit(&parts, limiter)?;
+    let plan = Transition::with_upload(&parts, body, false, move |it| {
+        (permit, plan(differences::keys(&it.before, &it.after, Some(&prefix))))
+    });
+    let (_permit, transactions) = plan.await?;
+    let mut result = RestoredKeys::default();
+    for ops in transactions {
+        commit(&parts.cluster, &requester, ops, &mut result).await.map_err(|why| {
+            let done = result.written + result.deleted;
+            let text =
+                format!("the restore stopped after {done} of its keys, and can be repeated: {why}");
+            ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, text)
+        })?;
+    }
+    let RestoredKeys { written, deleted, .. } = result;
+    tracing::warn!(written, deleted, "keys restored from a backup");
+    Ok(json(&result))
+}
+
+/// Returns transactions that make the changes. Deletions come first, because they may free the quota.
+pub(super) fn plan(changes: KeyChanges) -> Vec<Vec<ConsulTxnOp>> {
+    let (deletions, writes): (Vec<_>, Vec<_>) =
+        changes.into_iter().partition(|it| it.1.after.is_none());
+    let mut transactions: Vec<Vec<ConsulTxnOp>> = Vec::new();
+    let mut bytes = 0;
+    for (key, KeyChange { before, after }) in deletions.into_iter().chain(writes) {
+        let size = key.len() + after.as_ref().map_or(0, |row| row.value.len());
+        // The condition keeps a concurrent write, above all the acquisition of a lock.
+        let seen = before.map_or(0, |row| row.modified);
+        let op = match after {
+            Some(row) => KeyOp::Cas(KeyPut { value: row.value.clone(), flags: row.flags }, seen),
+            None => KeyOp::DeleteCas(seen),
+        };
+        bytes += size;
+        match transactions.last_mut() {
+            Some(last) if last.len() < limits::TXN_OPS && bytes <= limits::RESTORE_CHUNK => {
+                last.push(ConsulTxnOp::Key(key, op));
+            }
+            _ => {
+                transactions.push(vec![ConsulTxnOp::Key(key, op)]);
+                bytes = size;
+            }
+        }
+    }
+    transactions
+}
+
+/// Commits a transaction, without the operations whose keys have changed since the plan.
+pub(super) async fn commit(
+    cluster: &Cluster,
+    requester: &AuthenticatedCaller,
+    mut ops: Vec<ConsulTxnOp>,
+    result: &mut RestoredKeys,
+) -> Result<(), String> {
+    while !ops.is_empty() {
+        let outcome = cluster.propose_for(requester, Command::ConsulTxn(ops.clone())).await;
+        let failures = match outcome.map_err(|error| error.to_string())? {
+            Outcome::Sequence(Ok(_)) => break,
+            Outcome::Sequence(Err(failures)) => failures,
+            Outcome::Refused(refusal) => return Err(refusal.to_string()),
+            _ => return Err("an unexpected response type".to_owned()),
+        };
+        let mut outdated = BTreeSet::new();
+        for failure in failures {
+            match failure.why {
+                OpError::Refused(refusal) => return Err(refusal.to_string()),
+                OpError::Denied(denied) => return Err(ApiError::from(denied).to_string()),
+                _ => outdated.insert(failure.op),
+            };
+        }
+        result.skipped += outdated.len() as u64;
+        let kept = ops.into_iter().enumerate().filter(|(at, _)| !outdated.contains(at));
+        ops = kept.map(|(_, op)| op).collect();
+    }
+    for op in ops {
+        match op {
+            ConsulTxnOp::Key(_, KeyOp::DeleteCas(_)) => result.deleted += 1,
+            _ => result.written += 1,
+        }
+    }
+    Ok(())
+}

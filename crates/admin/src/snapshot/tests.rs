@@ -1,0 +1,103 @@
+//! Tests of the summary of a restore, and of the writes that restore keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use remora_access::{AclCommand, AclTokenPut, DefaultPolicy, PasswordHash, SecretId, UserCommand};
+use remora_admin_api::{RestoreSummary, RestoredKeys};
+use remora_cluster::{AuthenticatedCaller, Cluster};
+use remora_model::{AclId, LeaseId, limits};
+use remora_state::{Command, Put, Safeguards, State};
+
+use super::upload::Transition;
+use super::{differences, keys, preview};
+use crate::tests::solo;
+
+fn put(key: &str, value: &[u8], lease: i64) -> Command {
+    Command::Put(Put {
+        key: key.to_owned().into(),
+        value: value.to_vec().into(),
+        lease: LeaseId(lease),
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })
+}
+
+fn transition(cluster: &Cluster, backup: &Arc<State>) -> Transition {
+    Transition::new(cluster.snapshot(), State::clone(backup), &Safeguards::default()).unwrap()
+}
+
+fn summary(cluster: &Cluster, backup: &Arc<State>, prefix: Option<&str>) -> RestoreSummary {
+    preview::summarize(&transition(cluster, backup), prefix, &BTreeMap::new())
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_revoked_credential_is_named() {
+    let cluster = solo();
+    cluster.overtake(Command::Acl(AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 }));
+    let ids = 100..130;
+    for id in ids.clone() {
+        let secret = SecretId::Open(format!("00000{id}-2222-3333-4444-555555555555").into());
+        let token = AclTokenPut::new(AclId(id), Some(secret));
+        cluster.propose(Command::Acl(AclCommand::TokenPut(token))).await.unwrap();
+    }
+    let hash = |text: &str| PasswordHash(text.into());
+    for name in ["changed", "deleted", "same"] {
+        let user = UserCommand::UserAdd { name: name.into(), hash: Some(hash("first")) };
+        cluster.overtake(Command::Account(user));
+    }
+    let backup = cluster.snapshot();
+    assert_eq!(summary(&cluster, &backup, None), RestoreSummary::default());
+
+    for id in ids.clone() {
+        cluster.overtake(Command::Acl(AclCommand::TokenDelete(AclId(id))));
+    }
+    let change = UserCommand::ChangePassword { name: "changed".into(), hash: hash("second") };
+    cluster.overtake(Command::Account(change));
+    cluster.overtake(Command::Account(UserCommand::UserDelete("deleted".into())));
+    let tokens = ids.map(|id| format!("token {}", AclId(id)));
+    let users = ["the former password of etcd user changed", "etcd user deleted"].map(String::from);
+    assert_eq!(summary(&cluster, &backup, None).revived, Vec::from_iter(tokens.chain(users)));
+    assert_eq!(summary(&cluster, &backup, Some("")), RestoreSummary::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_restore_of_everything_takes_the_keys_of_a_lease() {
+    let cluster = solo();
+    let backup = cluster.snapshot();
+    cluster.overtake(Command::LeaseGrant { id: LeaseId(0xab), ttl: Duration::from_secs(60) });
+    cluster.overtake(put("services/a", b"", 0xab));
+    let affected = summary(&cluster, &backup, None).affected;
+    let lines = Vec::from_iter(affected.iter().map(|it| format!("{} {}", it.client, it.effect)));
+    assert_eq!(lines, ["the client of lease ab loses the keys services/a"]);
+    assert_eq!(summary(&cluster, &backup, Some("")), RestoreSummary::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_are_written_in_bounded_transactions_that_keep_a_concurrent_write() {
+    let cluster = solo();
+    let names = Vec::from_iter((0..limits::TXN_OPS + 3).map(|number| format!("{number:03}")));
+    for (number, name) in names.iter().enumerate() {
+        let len = if number < limits::TXN_OPS { 1 } else { limits::RESTORE_CHUNK / 3 };
+        cluster.overtake(put(name, &vec![1; len], 0));
+    }
+    let backup = cluster.snapshot();
+    for name in &names {
+        cluster.overtake(put(name, b"wrong", 0));
+    }
+    let Transition { before, after, .. } = transition(&cluster, &backup);
+    let plan = keys::plan(differences::keys(&before, &after, Some("")));
+    assert_eq!(Vec::from_iter(plan.iter().map(Vec::len)), [limits::TXN_OPS, 2, 1]);
+
+    cluster.overtake(put("007", b"concurrent", 0));
+    let mut result = RestoredKeys::default();
+    for ops in plan {
+        keys::commit(&cluster, &AuthenticatedCaller::nobody(), ops, &mut result).await.unwrap();
+    }
+    assert_eq!(result, RestoredKeys { written: names.len() as u64 - 1, deleted: 0, skipped: 1 });
+    let state = cluster.snapshot();
+    let differs = |name: &&String| state.key(name.as_bytes()).unwrap().value[0] != 1;
+    assert_eq!(Vec::from_iter(names.iter().filter(differs)), ["007"]);
+}

@@ -1,0 +1,66 @@
+//! Formats what a restore changes.
+
+use remora_admin_api::{AffectedClient, DataChanges, Names, RestoreSummary};
+use remora_state::ImportSummary;
+use remora_text::printable;
+
+use crate::cli::console::output;
+
+/// Converts the preview of etcd's snapshot, which has only counts.
+pub(super) fn of_import(import: &ImportSummary) -> RestoreSummary {
+    let tables = [
+        ("keys", import.keys),
+        ("leases", import.leases),
+        ("etcd users", import.users),
+        ("etcd roles", import.roles),
+    ];
+    let changed = tables.into_iter().filter(|(_, it)| it.added + it.replaced + it.deleted > 0);
+    let unnamed = |count| Names { count, first: Vec::new() };
+    let changes = changed.map(|(kind, counts)| DataChanges {
+        kind: kind.to_owned(),
+        added: unnamed(counts.added),
+        changed: unnamed(counts.replaced),
+        removed: unnamed(counts.deleted),
+    });
+    let affected = import.conflicts.iter().map(|conflict| AffectedClient {
+        client: format!("the clients of {} {}", conflict.kind, conflict.name),
+        effect: conflict.reason.clone(),
+    });
+    RestoreSummary { changes: changes.collect(), revived: Vec::new(), affected: affected.collect() }
+}
+
+pub(super) fn format(summary: &RestoreSummary) -> String {
+    let RestoreSummary { changes, revived, affected } = summary;
+    let counts = changes.iter().map(|DataChanges { kind, added, changed, removed }| {
+        [
+            kind.clone(),
+            added.count.to_string(),
+            changed.count.to_string(),
+            removed.count.to_string(),
+        ]
+    });
+    let table = if changes.is_empty() {
+        "The backup has the same data as the cluster.".to_owned()
+    } else {
+        output::table(["DATA", "APPEAR", "CHANGE", "VANISH"], counts.collect())
+    };
+    let names = |pick: fn(&DataChanges) -> &Names| {
+        let named = changes.iter().filter(|it| !pick(it).first.is_empty());
+        named.map(|it| format!("{}: {}", it.kind, pick(it))).collect()
+    };
+    let sections: [(&str, Vec<String>); 5] = [
+        ("Appear", names(|it| &it.added)),
+        ("Change", names(|it| &it.changed)),
+        ("Vanish", names(|it| &it.removed)),
+        ("Revoked credentials that become valid again", revived.clone()),
+        (
+            "Running apps and clients that are affected",
+            affected.iter().map(|it| format!("{}: {}", it.client, it.effect)).collect(),
+        ),
+    ];
+    let sections = sections.iter().filter(|(_, lines)| !lines.is_empty()).map(|(title, lines)| {
+        let lines: String = lines.iter().map(|line| format!("\n  {}", printable(line))).collect();
+        format!("\n\n{title}:{lines}")
+    });
+    table + &sections.collect::<String>()
+}

@@ -1,0 +1,240 @@
+//! What protects an operator in a restore or a recovery: the summary, the restore of keys alone, the
+//! search for live servers, and the age of the last backup.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use remora_testkit::{Agent, AgentSpec, Cluster, eventually, fails, run_ok, wait_until};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn as_admin(script: &str) -> String {
+    format!("set -e; export REMORA_TOKEN_FILE=management; {script}")
+}
+
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+fn value(agent: &Agent, key: &str) -> Option<String> {
+    let response = agent.client().get(&format!("/v1/kv/{key}?raw")).unwrap();
+    (response.status == 200).then(|| response.text())
+}
+
+#[test]
+fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
+    const OLD: &str = "00000000-0000-4000-8000-00000000000a";
+    const NEW: &str = "00000000-0000-4000-8000-00000000000b";
+    let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
+    run_ok(&server, "remora acl bootstrap > management");
+    let rules = r#"service "web" { policy = "write" } key_prefix "web/" { policy = "read" }"#;
+    let setup = format!(
+        "remora kv put web/color blue; remora kv put other/a 1; remora register --name db --port 1
+        remora acl policy create --name web --rules '{rules}'
+        remora acl token create --accessor {OLD} --policy-name global-management --description leaked
+        remora snapshot save backup
+        remora acl token delete --accessor-id {OLD}
+        remora acl token create --accessor {NEW} --policy-name web
+        remora acl policy update --name web --rules '{rules} service \"db\" {{ policy = \"read\" }}'
+        remora kv put web/color red; remora kv put web/size 5; remora kv del other/a"
+    );
+    run_ok(&server, &as_admin(&setup));
+    let token = run_ok(&server, &as_admin("remora join-token --policy web"));
+    let spec = AgentSpec::edge("web1", vec![server.spec.loopback.peer()]);
+    let token = remora_testkit::JoinToken::parse(token.trim());
+    let _edge = Agent::start(AgentSpec { token, ..spec }.with("services: [{ name: web }]"));
+
+    let revision = as_admin("remora status --json | grep '\"revision\"'");
+    let before = run_ok(&server, &revision);
+    let summary = run_ok(&server, &as_admin("remora snapshot restore --dry-run backup"));
+    assert_eq!(run_ok(&server, &revision), before);
+    assert_has(
+        &summary,
+        &[
+            "Appear:\n  keys: other/a",
+            "Change:\n  keys: web/color\n  policies: web",
+            "Vanish:\n  keys: web/size",
+            &format!("valid again:\n  management token {OLD} (leaked)"),
+            "web on web1: loses the keys web/size",
+            "web on web1: gets other values of web/color",
+            "web on web1: may no longer look up db",
+            &format!("the clients with token {NEW}: are denied"),
+        ],
+    );
+
+    let output = run_ok(&server, &as_admin("remora snapshot restore backup 2> said"));
+    assert!(
+        output.starts_with("restored backup: 2 keys") && output.lines().count() == 1,
+        "{output}"
+    );
+    let said = run_ok(&server, "cat said");
+    assert!(
+        said.starts_with(summary.trim_end_matches("Dry run: nothing was changed.\n")),
+        "{said}"
+    );
+    let again = run_ok(&server, &as_admin("remora snapshot restore --dry-run backup"));
+    assert!(
+        again.starts_with("The backup has the same data as the cluster.\n\nDry run"),
+        "{again}"
+    );
+}
+
+#[test]
+fn an_agent_without_policies_is_affected_by_the_keys_that_its_files_read() {
+    let template = r#"templates: [{ contents: "{{ key_or('a', '') }}", destination: out }]"#;
+    let server = Agent::start(AgentSpec::server("server").with(template));
+    run_ok(&server, "remora snapshot save backup && remora kv put a 1 && remora kv put ab 1");
+    let summary = run_ok(&server, "remora snapshot restore --dry-run backup");
+    assert_has(&summary, &["the agent on server: loses the keys a\n"]);
+}
+
+#[test]
+fn a_restore_of_keys_touches_nothing_else() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let client = server.client();
+    let put = |path: &str, body: &str| {
+        let response = client.put(path, body).unwrap();
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+        response
+    };
+    for key in ["web/changed?flags=7", "web/deleted", "web/same", "web/locked", "webs", "db/a"] {
+        put(&format!("/v1/kv/{key}"), "old");
+    }
+    run_ok(&server, "remora snapshot save backup && remora kv del web/deleted");
+    for key in ["web/changed", "web/added", "webs", "db/a"] {
+        put(&format!("/v1/kv/{key}"), "new");
+    }
+    let session = put("/v1/session/create", "{}").json()["ID"].as_str().unwrap().to_owned();
+    put(&format!("/v1/kv/web/locked?acquire={session}"), "new");
+    put("/v1/catalog/register", r#"{"Node": "external", "Address": "192.0.2.1"}"#);
+    let untouched = || {
+        let history = client.get("/status").unwrap().json()["history_id"].clone();
+        let paths = ["/v1/kv/web/same", "/v1/kv/web/locked", "/v1/catalog/node/external"];
+        json!([history, paths.map(|path| client.get(path).unwrap().json())])
+    };
+    let before = untouched();
+
+    for expected in ["2 written, 1 deleted", "0 written, 0 deleted"] {
+        assert_has(&run_ok(&server, "remora snapshot restore --prefix web/ backup"), &[expected]);
+    }
+    let values = ["web/changed", "web/deleted", "web/added", "webs", "db/a"];
+    let values = || values.map(|key| value(&server, key).unwrap_or_default()).join(",");
+    assert_eq!(values(), "old,old,,new,new");
+    assert_eq!(client.get("/v1/kv/web/changed").unwrap().json()[0]["Flags"], 7);
+    run_ok(&server, "gzip -c backup | gunzip | remora snapshot restore --keys-only -");
+    assert_eq!(values(), "old,old,,old,old");
+    assert_eq!(untouched(), before);
+
+    // An unset variable or a misspelled parameter must not restore more than was meant.
+    assert_eq!(fails(&server, "remora snapshot restore --prefix '' backup").0, Some(2));
+    for query in ["", "?prefixx=web/", "?prefix=web/&dry_run"] {
+        let response = client.put(&format!("/admin/snapshot/keys{query}"), "").unwrap();
+        assert!(response.status == 400 && response.text().contains("field"), "{}", response.text());
+    }
+}
+
+#[test]
+fn no_form_of_recover_runs_beside_a_live_server() {
+    let mut cluster = Cluster::of(3);
+    let [first, second, third] = &mut cluster.servers[..] else { unreachable!() };
+    run_ok(first, "remora snapshot save backup");
+    first.stop();
+    let backup =
+        "remora recover --data-dir empty --backup backup --key data/authority --node server-0";
+    let forms = [
+        "remora recover --data-dir data --yes".to_owned(),
+        "echo server-0 | remora recover --data-dir data".to_owned(),
+        backup.to_owned(),
+        format!("{backup} --yes"),
+    ];
+    let refuses = |first: &Agent, running: &str| {
+        for form in &forms {
+            let (code, error) = fails(first, &format!("{form} > /dev/null"));
+            assert!(code == Some(1) && error.contains(running), "{form}: {error}");
+        }
+    };
+    refuses(first, "(server-1), ");
+    first.start_again();
+    assert_eq!(
+        first.client().get("/status").unwrap().json()["voters"].as_array().unwrap().len(),
+        3
+    );
+
+    // A server that hangs without a quorum may get one later.
+    first.stop();
+    second.kill();
+    third.pause();
+    refuses(first, "(server-2), and");
+    third.kill();
+    run_ok(first, &forms[0]);
+}
+
+fn backup_age(server: &Agent) -> Value {
+    server.client().get("/status").unwrap().json()["backup_age_s"].clone()
+}
+
+#[test]
+fn only_a_stored_backup_counts_and_every_server_remembers_it() {
+    let mut cluster = Cluster::of(3);
+    let first = &cluster.servers[0];
+    assert_eq!(fails(first, "remora snapshot save /dev/full").0, Some(1));
+    assert_eq!(fails(first, "remora snapshot restore --if-empty missing").0, Some(2));
+    run_ok(first, "remora kv put a 1");
+    assert_eq!(backup_age(first), Value::Null);
+    assert!(!first.client().get("/metrics").unwrap().text().contains("remora_backup_age"));
+
+    run_ok(first, "remora snapshot save backup && remora snapshot restore backup");
+    cluster.servers[2].stop();
+    cluster.servers[2].start_again();
+    for server in &cluster.servers {
+        wait_until("the server knows the backup", || backup_age(server).is_u64());
+        assert_has(&run_ok(server, "remora status"), &["last saved"]);
+        assert_has(
+            &server.client().get("/metrics").unwrap().text(),
+            &["remora_backup_age_seconds "],
+        );
+    }
+}
+
+#[test]
+fn a_backup_of_another_client_counts_once_it_is_downloaded() {
+    for (method, path, at_edge) in [
+        ("GET", "/admin/snapshot", false),
+        ("GET", "/v1/snapshot", false),
+        ("GET", "/v1/snapshot", true),
+        ("POST", "/v3/maintenance/snapshot", true),
+    ] {
+        let server = Agent::start(AgentSpec::server("server"));
+        let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+        let client = if at_edge { edge.client() } else { server.client() };
+        assert_eq!(client.request(method, path, None).unwrap().status, 200, "{path}");
+        eventually(path, TIMEOUT, || backup_age(&server).as_u64().ok_or("no backup".to_owned()));
+    }
+}
+
+#[test]
+fn a_command_with_several_addresses_survives_the_loss_of_any_server() {
+    let mut cluster = Cluster::of(3);
+    let addresses: Vec<String> = cluster.servers.iter().map(|it| it.spec.loopback.http()).collect();
+    let addresses = addresses.join(",");
+    let save = format!("remora snapshot save backup --http-addr {addresses}");
+    let saves = |server: &Agent| {
+        wait_until("the others have a leader", || {
+            server.client().get("/readyz").unwrap().status == 200
+        });
+        run_ok(server, &save);
+    };
+    cluster.servers[0].pause();
+    saves(&cluster.servers[1]);
+    cluster.servers[0].kill();
+    saves(&cluster.servers[1]);
+
+    // Without a quorum, the server that responds can tell why.
+    cluster.servers[1].kill();
+    let status =
+        run_ok(&cluster.servers[2], &format!("remora status --json --http-addr {addresses}"));
+    assert_has(&status, &[r#""node": "server-2""#]);
+}
