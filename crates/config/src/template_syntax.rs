@@ -50,6 +50,7 @@ mod tests {
     fn the_engine_comes_from_the_extension_or_the_setting() {
         for (keys, engine) in [
             ("source: a.ctmpl", Engine::ConsulTemplate),
+            ("source: A.CTMPL", Engine::ConsulTemplate),
             ("source: a.conf.tmpl", Engine::ConsulTemplateOrJinja),
             ("source: a.j2", Engine::Jinja),
             ("contents: x", Engine::Jinja),

@@ -9,7 +9,7 @@ pub(super) enum Piece<'a> {
     Tag(&'a str),
     /// `{{ … }}`, whole.
     Expression(&'a str),
-    /// Anything else, up to and including a newline.
+    /// Anything else, up to and including a line end: LF, CRLF or CR.
     Text(&'a str),
 }
 
@@ -24,7 +24,7 @@ pub(super) fn prepare(source: &str) -> String {
     let mut line = Vec::new();
     for (piece, _) in pieces(source) {
         line.push(piece);
-        if matches!(piece, Piece::Text(text) if text.ends_with('\n')) {
+        if matches!(piece, Piece::Text(text) if text.ends_with(['\n', '\r'])) {
             prepare_line(&line, &mut prepared);
             line.clear();
         }
@@ -69,7 +69,9 @@ fn prepare_line(line: &[Piece<'_>], prepared: &mut String) {
                 prepared.push_str(end);
             }
             Piece::Expression(expression) => push_split(expression, prepared),
-            Piece::Text(text) if only_tags => prepared.extend(text.chars().filter(|c| *c == '\n')),
+            Piece::Text(text) if only_tags => {
+                prepared.extend(text.chars().last().filter(|c| ['\n', '\r'].contains(c)));
+            }
             Piece::Text(text) => prepared.push_str(text),
         }
     }
@@ -112,7 +114,12 @@ fn bare_tag_len(rest: &str, name: &str) -> Option<usize> {
 fn text_len(rest: &str, raw: bool) -> usize {
     let expression = if rest.starts_with("{{") && !raw { expression_len(rest, "}}") } else { None };
     expression.unwrap_or_else(|| {
-        let end = rest.char_indices().find(|(at, c)| *c == '\n' || (*c == '{' && *at > 0));
-        end.map_or(rest.len(), |(at, c)| if c == '\n' { at + 1 } else { at })
+        let end = rest.char_indices().find_map(|(at, c)| match c {
+            '\n' => Some(at + 1),
+            '\r' if !rest[at..].starts_with("\r\n") => Some(at + 1),
+            '{' if at > 0 => Some(at),
+            _ => None,
+        });
+        end.unwrap_or(rest.len())
     })
 }

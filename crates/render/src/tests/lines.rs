@@ -10,6 +10,7 @@ fn text(source: &str) -> String {
 fn a_line_of_tags_leaves_nothing() {
     assert_eq!(text("a\n  {% if true %}\n  b\n  {% endif %}\nc\n"), "a\n  b\nc\n");
     assert_eq!(text("a\n\t{% set x = 1 %} {# why #} \r\n  b\n"), "a\n  b\n");
+    assert_eq!(text("{# why #}\ra {# why #}\r  {% set x = 1 %} \rb\r"), "a \rb\r");
     assert_eq!(text("{% if true and\n  true %}\nb\n\n  \n{% endif %}  "), "b\n\n  \n");
 }
 
