@@ -320,6 +320,7 @@ fn an_idle_follower_reads_only_indexes() {
     eventually("a whole interval without a download", 2 * TIMEOUT, || {
         let (downloads, polls) = (lists.map(count), probes.map(count));
         wait_until("the next poll is done", || {
+            put(&setup.remora, "/v1/kv/written-in-remora", "");
             probes.map(count).into_iter().zip(polls).all(|(now, then)| now >= then + 2)
         });
         if lists.map(count) == downloads { Ok(()) } else { Err(format!("{:?}", lists.map(count))) }

@@ -61,7 +61,7 @@ fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
             "web on web1: loses the keys web/size",
             "web on web1: gets other values of web/color",
             "web on web1: may no longer look up db",
-            &format!("the clients with token {NEW}: are denied"),
+            &format!("the clients with token {NEW}: lose their token"),
         ],
     );
 
@@ -76,16 +76,49 @@ fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
         "{said}"
     );
     let again = run_ok(&server, &as_admin("remora snapshot restore --dry-run backup"));
-    assert!(
-        again.starts_with("The backup has the same data as the cluster.\n\nDry run"),
-        "{again}"
+    assert!(again.starts_with("The restore changes no data.\n\nDry run"), "{again}");
+}
+
+#[test]
+fn a_restore_names_every_change_of_rights_and_what_it_keeps() {
+    const TOKEN: &str = "00000000-0000-4000-8000-00000000000a";
+    let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
+    run_ok(&server, "remora acl bootstrap > management");
+    let setup = format!(
+        r#"remora acl policy create --name a --rules 'key "a" {{ policy = "read" }}'
+        remora acl policy create --name b --rules '' 2>&1 | grep 'the rules are empty'
+        remora acl token create --accessor {TOKEN} --policy-name a --policy-name global-management
+        remora snapshot save closed"#
     );
+    run_ok(&server, &as_admin(&setup));
+    let update = format!("remora acl token update --accessor-id {TOKEN} --policy-name a");
+    for (change, expected) in [
+        (update.clone(), format!("again:\n  policy global-management of token {TOKEN}")),
+        (format!("{update} --policy-name b"), format!("token {TOKEN}: lose policy b")),
+        (
+            "remora acl policy update --name a --rules 'acl = \"read\"'".to_owned(),
+            format!("token {TOKEN}: get the former rules of policy a"),
+        ),
+        (
+            "remora acl enable --default-policy allow; remora snapshot save open".to_owned(),
+            "clients without a token: are denied".to_owned(),
+        ),
+    ] {
+        let said =
+            run_ok(&server, &as_admin(&format!("{change}; remora snapshot restore closed 2>&1")));
+        assert_has(&said, &[&expected]);
+    }
+    let said = run_ok(&server, &as_admin("remora snapshot restore --dry-run open"));
+    assert_has(&said, &["Not restored:\n  the default policy: deny, but allow in the backup"]);
 }
 
 #[test]
 fn an_agent_without_policies_is_affected_by_the_keys_that_its_files_read() {
-    let template = r#"templates: [{ contents: "{{ key_or('a', '') }}", destination: out }]"#;
-    let server = Agent::start(AgentSpec::server("server").with(template));
+    let dir = tempfile::tempdir().unwrap();
+    let template =
+        json!({ "contents": "{{ key_or('a', '') }}", "destination": dir.path().join("out") });
+    let server =
+        Agent::start(AgentSpec::server("server").with(&format!("templates: [{template}]")));
     run_ok(&server, "remora snapshot save backup && remora kv put a 1 && remora kv put ab 1");
     let summary = run_ok(&server, "remora snapshot restore --dry-run backup");
     assert_has(&summary, &["the agent on server: loses the keys a\n"]);
@@ -118,7 +151,8 @@ fn a_restore_of_keys_touches_nothing_else() {
     let before = untouched();
 
     for expected in ["2 written, 1 deleted", "0 written, 0 deleted"] {
-        assert_has(&run_ok(&server, "remora snapshot restore --prefix web/ backup"), &[expected]);
+        let said = run_ok(&server, "remora snapshot restore --prefix web/ backup 2>&1");
+        assert_has(&said, &[expected, "Not restored:\n  the keys of locks and leases: web/locked"]);
     }
     let values = ["web/changed", "web/deleted", "web/added", "webs", "db/a"];
     let values = || values.map(|key| value(&server, key).unwrap_or_default()).join(",");
@@ -130,6 +164,7 @@ fn a_restore_of_keys_touches_nothing_else() {
 
     // An unset variable or a misspelled parameter must not restore more than was meant.
     assert_eq!(fails(&server, "remora snapshot restore --prefix '' backup").0, Some(2));
+    assert!(fails(&server, "remora snapshot restore --prefix wbe/ backup").1.contains("neither"));
     for query in ["", "?prefixx=web/", "?prefix=web/&dry_run"] {
         let response = client.put(&format!("/admin/snapshot/keys{query}"), "").unwrap();
         assert!(response.status == 400 && response.text().contains("field"), "{}", response.text());
@@ -169,6 +204,10 @@ fn no_form_of_recover_runs_beside_a_live_server() {
     third.pause();
     refuses(first, "(server-2), and");
     third.kill();
+    let moved = Agent::start(AgentSpec::server("moved"));
+    let (_, error) =
+        fails(first, &format!("{} --join {} > /dev/null", forms[0], moved.spec.loopback.0));
+    assert_has(&error, &["split the cluster"]);
     run_ok(first, &forms[0]);
 }
 

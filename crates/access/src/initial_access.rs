@@ -41,11 +41,14 @@ pub struct InitialAcl {
 pub enum AccessMismatch {
     #[error("acl.enabled is true, but ACLs are disabled: `remora acl enable` enables them")]
     AclDisabled,
-    #[error("acl.default_policy is not the cluster's: `remora acl enable` changes that")]
+    #[error(
+        "acl.default_policy is not in effect, because the cluster has the other one: `remora acl \
+         enable --default-policy POLICY` changes that"
+    )]
     DefaultPolicy,
     #[error(
-        "acl.management_token_file has no management token of this cluster: create one with \
-         `remora acl token create --secret`, or change the file and restart"
+        "acl.management_token_file has no management token of this cluster: put a valid one there and \
+         restart, as this server's `install` does after `remora acl rotate`"
     )]
     ManagementToken,
     #[error(

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 pub struct RestoreSummary {
     /// One entry for each kind of data that differs.
     pub changes: Vec<DataChanges>,
-    /// Every token, password and auth method that is invalid now, and valid after the restore.
+    /// What differs from the backup, and is not restored.
+    pub kept: Vec<String>,
+    /// Every token, password and auth method that is invalid now, and valid after the restore, and
+    /// every policy or role that returns to a token or user.
     pub revived: Vec<String>,
     pub affected: Vec<AffectedClient>,
 }

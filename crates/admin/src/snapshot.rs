@@ -1,6 +1,7 @@
 //! `/admin/snapshot`: downloads and restores backups.
 
 mod affected;
+mod credentials;
 mod differences;
 pub(super) mod keys;
 pub(super) mod preview;

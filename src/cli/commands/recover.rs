@@ -1,6 +1,7 @@
 //! `remora recover`: makes a surviving server, or one of a backup, the only server.
 
 use std::io::{self, BufRead as _, Write as _};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use crate::cli::console::output;
 use crate::cli::{CliError, Result, data_dir_owner};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const PEER_PORT: u16 = 8300;
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -131,9 +133,13 @@ impl Backup<'_> {
 /// survivor's own address counts too: its directory may be a copy.
 async fn require_no_server(state: &State, further: &[String]) -> anyhow::Result<()> {
     let known = state.servers().map(|it| (it.peer_addr.to_string(), format!(" ({})", it.name)));
-    let addresses = known.chain(further.iter().map(|it| (it.clone(), String::new())));
+    let addresses = known.chain(further.iter().map(|it| (with_port(it), String::new())));
     let probes = addresses.map(async |(address, name)| {
         let connection = timeout(PROBE_TIMEOUT, TcpStream::connect(&address)).await;
+        // An error without a code is the resolver's. A lost server may have lost its name, too.
+        if matches!(&connection, Ok(Err(error)) if error.raw_os_error().is_none()) {
+            note!("remora: warning: cannot look for a server at {address}, which does not resolve");
+        }
         matches!(connection, Ok(Ok(_))).then(|| format!("{address}{name}"))
     });
     let running: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
@@ -145,6 +151,15 @@ async fn require_no_server(state: &State, further: &[String]) -> anyhow::Result<
         running.join(", ")
     );
     Ok(())
+}
+
+/// Adds the default port to a host, as `cluster.join` does.
+fn with_port(address: &str) -> String {
+    match address.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, PEER_PORT).to_string(),
+        Err(_) if address.contains(':') => address.to_owned(),
+        Err(_) => format!("{address}:{PEER_PORT}"),
+    }
 }
 
 fn read_authority(key: &Path, sealed: &[u8]) -> anyhow::Result<CertificateAuthority> {

@@ -11,7 +11,7 @@ use remora_admin_api::{AffectedClient, KeyRead, Names, ReadScope};
 use remora_model::{AclId, KeyRange, Member, NodeId, Role, Source};
 use remora_state::{Key, State};
 
-use super::differences::{KeyChanges, key_name, token_label, tokens_only_in};
+use super::differences::{KeyChanges, key_name};
 
 /// The running agents that have the same services and policies.
 #[derive(Default)]
@@ -114,7 +114,7 @@ fn lost_rights(
     ]
 }
 
-/// Returns the clients that lose an instance, a token, a user, a session or the keys of a lease.
+/// Returns the clients that lose an instance, a session or the keys of a lease.
 pub(super) fn other_clients(before: &State, after: &State) -> Vec<AffectedClient> {
     let instances = before.service_names().filter_map(|name| {
         let rows = before.instances(name.as_str()).map(|it| it.instance);
@@ -123,14 +123,6 @@ pub(super) fn other_clients(before: &State, after: &State) -> Vec<AffectedClient
         let client = format!("the callers of {}", name.as_str());
         (lost.count > 0).then(|| (client, format!("lose the instances {lost}")))
     });
-    let tokens = tokens_only_in(before, after).filter(|_| after.requires_authentication());
-    let tokens = tokens
-        .map(|it| (format!("the clients with token {}", token_label(it)), "are denied".to_owned()));
-    let users = before.accounts().users().filter(|(name, _)| {
-        after.accounts().user(name).is_none() || after.password(name) != before.password(name)
-    });
-    let users = users
-        .map(|(name, _)| (format!("the clients of etcd user {name}"), "cannot log in".to_owned()));
     let sessions = before.sessions().filter(|it| after.session(it.def.id).is_none()).map(|it| {
         (format!("the client of session {} on {}", it.def.id, it.def.node), "loses it".to_owned())
     });
@@ -141,6 +133,6 @@ pub(super) fn other_clients(before: &State, after: &State) -> Vec<AffectedClient
         let client = format!("the client of lease {:x}", lease.id.0);
         (lost.count > 0).then(|| (client, format!("loses the keys {lost}")))
     });
-    let all = instances.chain(tokens).chain(users).chain(sessions).chain(leases);
+    let all = instances.chain(sessions).chain(leases);
     all.map(|(client, effect)| AffectedClient { client, effect }).collect()
 }

@@ -5,10 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use remora_access::{ANONYMOUS, AclToken, MANAGEMENT};
-use remora_admin_api::DataChanges;
+use remora_admin_api::{DataChanges, Names};
 use remora_model::LeaseId;
 use remora_state::{Key, KeyRow, State};
+
+use super::credentials::token_label;
+use super::upload::Transition;
 
 /// The rows of one key before and after a restore, which differ.
 pub(super) struct KeyChange {
@@ -20,23 +22,61 @@ pub(super) type KeyChanges = BTreeMap<Key, KeyChange>;
 
 /// Returns the keys that a restore changes. With a prefix, it is a restore of keys alone. That spares
 /// the keys of leases and sessions, because it restores neither, and their owners rely on them.
-pub(super) fn keys(before: &State, after: &State, prefix: Option<&str>) -> KeyChanges {
-    let start = prefix.unwrap_or_default().as_bytes();
-    let is_spared = |row: &Arc<KeyRow>| {
-        prefix.is_some() && (row.lease != LeaseId::NONE || row.holder().is_some())
+pub(super) fn keys(transition: &Transition, prefix: Option<&str>) -> KeyChanges {
+    let Transition { before, after, backup } = transition;
+    let is_owned = |row: &Arc<KeyRow>| row.lease != LeaseId::NONE || row.holder().is_some();
+    let is_spared = |key: &Key| {
+        prefix.is_some() && [&**before, backup].iter().any(|it| it.key(key).is_some_and(is_owned))
     };
-    let existing =
-        before.keys_with_prefix(start).map(|(key, row)| (key, Some(row), after.key(key)));
-    let added = after.keys_with_prefix(start).filter(|(key, _)| before.key(key).is_none());
-    let pairs = existing.chain(added.map(|(key, row)| (key, None, Some(row))));
-    let changes = pairs.filter(|(_, old, new)| {
-        let content = |row: &Arc<KeyRow>| (row.value.clone(), row.flags);
-        old.map(content) != new.map(content) && !old.iter().chain(new).any(|row| is_spared(row))
+    let changed = differing_keys(before, after, prefix).filter(|key| !is_spared(key));
+    let change =
+        |key| KeyChange { before: before.key(key).cloned(), after: after.key(key).cloned() };
+    changed.map(|key| (key.clone(), change(key))).collect()
+}
+
+fn differing_keys<'a>(
+    one: &'a State,
+    other: &'a State,
+    prefix: Option<&'a str>,
+) -> impl Iterator<Item = &'a Key> {
+    let prefix = prefix.unwrap_or_default().as_bytes();
+    let changed = one.keys_with_prefix(prefix).filter(|(key, row)| {
+        other.key(key).is_none_or(|it| it.value != row.value || it.flags != row.flags)
     });
-    let change = |(key, old, new): (&Key, Option<&Arc<KeyRow>>, Option<&Arc<KeyRow>>)| {
-        (key.clone(), KeyChange { before: old.cloned(), after: new.cloned() })
-    };
-    changes.map(change).collect()
+    let added = other.keys_with_prefix(prefix).filter(|(key, _)| one.key(key).is_none());
+    changed.chain(added).map(|(key, _)| key)
+}
+
+/// Describes the keys that differ from the backup, and are not among the `changes`.
+pub(super) fn kept_keys(
+    transition: &Transition,
+    prefix: Option<&str>,
+    changes: &KeyChanges,
+) -> Option<String> {
+    let differing = differing_keys(&transition.before, &transition.backup, prefix);
+    let kept = differing.filter(|key| !changes.contains_key(*key));
+    let kept: Names = kept.map(|key| key_name(key)).collect();
+    (kept.count > 0).then(|| format!("the keys of locks and leases: {kept}"))
+}
+
+/// Returns the name and the value of each setting of access control.
+fn settings(state: &State) -> [(&'static str, &'static str); 4] {
+    let word = |is_enabled| if is_enabled { "enabled" } else { "disabled" };
+    let acl = state.acl();
+    [
+        ("ACLs", word(acl.enabled())),
+        ("the default policy", if acl.enabled() { acl.switch().default.word() } else { "allow" }),
+        ("the key list policy", word(acl.key_list_policy())),
+        ("etcd's authentication", word(state.accounts().enabled())),
+    ]
+}
+
+/// Describes the settings in which the cluster or its servers' config overrides the backup.
+pub(super) fn kept_settings(transition: &Transition) -> impl Iterator<Item = String> {
+    let pairs = settings(&transition.after).into_iter().zip(settings(&transition.backup));
+    let overridden = pairs.filter(|(kept, saved)| kept != saved);
+    overridden
+        .map(|((name, kept), (_, saved))| format!("{name}: {kept}, but {saved} in the backup"))
 }
 
 pub(super) fn key_name(key: &[u8]) -> String {
@@ -127,59 +167,9 @@ pub(super) fn besides_keys(before: &State, after: &State) -> [DataChanges; 10] {
             state.accounts().roles().map(|(name, role)| (name, name.to_string(), role))
         }),
         compare("access control", both, |state| {
-            let acl = state.acl();
-            let settings = [
-                ("ACLs", acl.enabled()),
-                ("default policy deny", acl.enabled() && acl.switch().default.word() == "deny"),
-                ("key list policy", acl.key_list_policy()),
-                ("etcd's authentication", state.accounts().enabled()),
-            ];
-            let enabled = settings.into_iter().filter(|(_, is_enabled)| *is_enabled);
-            enabled.map(|(name, _)| (name, name.to_owned(), ()))
+            settings(state)
+                .into_iter()
+                .map(|(name, value)| (name, format!("{name}: {value}"), value))
         }),
     ]
-}
-
-/// Returns the accessor, which commands take, and the description, which people recognize.
-pub(super) fn token_label(token: &AclToken) -> String {
-    match token.description.as_str() {
-        "" => token.accessor.to_string(),
-        description => format!("{} ({description:.80})", token.accessor),
-    }
-}
-
-/// Returns the tokens whose secret is valid in `state`, and not in `other`.
-pub(super) fn tokens_only_in<'a>(
-    state: &'a State,
-    other: &'a State,
-) -> impl Iterator<Item = &'a Arc<AclToken>> {
-    let is_valid = |state: &State, token: &AclToken| {
-        let known = state.acl().token(token.accessor).filter(|it| it.digest == token.digest);
-        known.is_some_and(|it| !state.acl().has_expired(it))
-    };
-    let tokens = state.acl().tokens().filter(|token| token.accessor != ANONYMOUS);
-    tokens.filter(move |token| is_valid(state, token) && !is_valid(other, token))
-}
-
-pub(super) fn revived_credentials(before: &State, after: &State) -> Vec<String> {
-    let tokens = tokens_only_in(after, before).map(|token| {
-        let is_management = token.links.policies.contains(&MANAGEMENT);
-        format!("{}token {}", if is_management { "management " } else { "" }, token_label(token))
-    });
-    let methods = after.acl().auth_methods().methods().filter_map(|method| {
-        match before.acl().auth_methods().method(&method.name) {
-            None => Some(format!("auth method {}", method.name)),
-            Some(known) if known.config == method.config => None,
-            Some(_) => Some(format!("the former keys and settings of auth method {}", method.name)),
-        }
-    });
-    let users = after.accounts().users().filter_map(|(name, _)| {
-        let has_old_password =
-            after.password(name).is_some_and(|it| Some(it) != before.password(name));
-        match before.accounts().user(name) {
-            None => Some(format!("etcd user {name}")),
-            Some(_) => has_old_password.then(|| format!("the former password of etcd user {name}")),
-        }
-    });
-    tokens.chain(methods).chain(users).collect()
 }

@@ -41,7 +41,7 @@ pub async fn restore(
 ) -> Result<Response> {
     let permit = admit(&parts, limiter)?;
     let plan = Transition::with_upload(&parts, body, false, move |it| {
-        (permit, plan(differences::keys(&it.before, &it.after, Some(&prefix))))
+        Ok((permit, plan(differences::keys(&it, Some(&prefix)))))
     });
     let (_permit, transactions) = plan.await?;
     let mut result = RestoredKeys::default();

@@ -12,8 +12,8 @@ use remora_admin_api::{KeyRead, RestoreSummary};
 use remora_model::NodeId;
 
 use super::upload::Transition;
-use super::{Limiter, admit, affected, differences};
-use crate::cluster::Result;
+use super::{Limiter, admit, affected, credentials, differences};
+use crate::cluster::{ApiError, Result};
 use crate::survey::{Scheduler, key_reads};
 use crate::{AdminState, json};
 
@@ -50,21 +50,36 @@ pub(super) fn summarize(
     transition: &Transition,
     prefix: Option<&str>,
     reads: &BTreeMap<NodeId, Vec<KeyRead>>,
-) -> RestoreSummary {
-    let Transition { before, after, is_foreign } = transition;
-    let keys = differences::keys(before, after, prefix);
+) -> Result<RestoreSummary> {
+    let Transition { before, after, backup } = transition;
+    let has_keys = |prefix: &str| {
+        [&**before, backup].iter().any(|it| it.keys_with_prefix(prefix.as_bytes()).next().is_some())
+    };
+    match prefix {
+        None => after.check_restored_size().map_err(|it| ApiError::Request(it.to_string()))?,
+        Some(prefix) if !prefix.is_empty() && !has_keys(prefix) => {
+            let why =
+                format!("neither the backup nor the cluster has a key that starts with {prefix:?}");
+            return Err(ApiError::Request(why));
+        }
+        Some(_) => {}
+    }
+    let keys = differences::keys(transition, prefix);
     let mut summary = RestoreSummary {
         changes: vec![differences::count_keys(&keys)],
+        kept: Vec::from_iter(differences::kept_keys(transition, prefix, &keys)),
         revived: Vec::new(),
         affected: affected::apps(before, prefix.map_or(after, |_| before), &keys, reads),
     };
     if prefix.is_none() {
         summary.changes.extend(differences::besides_keys(before, after));
+        summary.kept.extend(differences::kept_settings(transition));
+        summary.affected.extend(credentials::affected(before, after));
         summary.affected.extend(affected::other_clients(before, after));
-        if !is_foreign {
-            summary.revived = differences::revived_credentials(before, after);
+        if !transition.is_foreign() {
+            summary.revived = credentials::revived(before, after);
         }
     }
     summary.changes.retain(|it| it.added.count + it.changed.count + it.removed.count > 0);
-    summary
+    Ok(summary)
 }

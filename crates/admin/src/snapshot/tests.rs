@@ -30,7 +30,7 @@ fn transition(cluster: &Cluster, backup: &Arc<State>) -> Transition {
 }
 
 fn summary(cluster: &Cluster, backup: &Arc<State>, prefix: Option<&str>) -> RestoreSummary {
-    preview::summarize(&transition(cluster, backup), prefix, &BTreeMap::new())
+    preview::summarize(&transition(cluster, backup), prefix, &BTreeMap::new()).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -72,7 +72,8 @@ async fn only_the_restore_of_everything_takes_the_keys_of_a_lease() {
     let affected = summary(&cluster, &backup, None).affected;
     let lines = Vec::from_iter(affected.iter().map(|it| format!("{} {}", it.client, it.effect)));
     assert_eq!(lines, ["the client of lease ab loses the keys services/a"]);
-    assert_eq!(summary(&cluster, &backup, Some("")), RestoreSummary::default());
+    let kept = vec!["the keys of locks and leases: services/a".to_owned()];
+    assert_eq!(summary(&cluster, &backup, Some("")), RestoreSummary { kept, ..Default::default() });
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,8 +88,7 @@ async fn keys_are_written_in_bounded_transactions_that_keep_a_concurrent_write()
     for name in &names {
         cluster.overtake(put(name, b"wrong", 0));
     }
-    let Transition { before, after, .. } = transition(&cluster, &backup);
-    let plan = keys::plan(differences::keys(&before, &after, Some("")));
+    let plan = keys::plan(differences::keys(&transition(&cluster, &backup), Some("")));
     assert_eq!(Vec::from_iter(plan.iter().map(Vec::len)), [limits::TXN_OPS, 2, 1]);
 
     cluster.overtake(put("007", b"concurrent", 0));

@@ -21,8 +21,7 @@ use crate::cluster::{ApiError, Result};
 pub(super) struct Transition {
     pub(super) before: Arc<State>,
     pub(super) after: State,
-    /// True if the cluster has never had the backup's data, so it cannot have revoked any of it.
-    pub(super) is_foreign: bool,
+    pub(super) backup: State,
 }
 
 impl Transition {
@@ -31,11 +30,15 @@ impl Transition {
         backup: State,
         safeguards: &Safeguards,
     ) -> Result<Transition> {
-        let own = before.identity();
-        let is_foreign = own.cluster != backup.identity().cluster && own.restored == 0;
-        let after = before.preview_restore(backup, safeguards);
+        let after = before.preview_restore(backup.clone(), safeguards);
         let after = after.map_err(|error| ApiError::Request(error.to_string()))?;
-        Ok(Transition { before, after, is_foreign })
+        Ok(Transition { before, after, backup })
+    }
+
+    /// Returns true if the cluster has never had the backup's data, and so has revoked none of it.
+    pub(super) fn is_foreign(&self) -> bool {
+        let own = self.before.identity();
+        own.cluster != self.backup.identity().cluster && own.restored == 0
     }
 
     /// Reads the backup in a body, and passes the transition to `work`, which may take long.
@@ -43,14 +46,14 @@ impl Transition {
         parts: &AdminParts,
         body: Body,
         allow_open: bool,
-        work: impl FnOnce(Transition) -> T + Send + 'static,
+        work: impl FnOnce(Transition) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let file = receive(parts, body).await?;
         let before = parts.cluster.read(Consistency::Linearizable).await?;
         let safeguards = Safeguards { allow_open, ..parts.cluster.safeguards() };
         let result = run_blocking(move || {
             let backup = decode(file, &before).map_err(|it| ApiError::Request(it.to_string()))?;
-            Transition::new(before, backup, &safeguards).map(work)
+            Transition::new(before, backup, &safeguards).and_then(work)
         });
         result.await.map_err(|error| ApiError::Failed(error.to_string()))?
     }

@@ -10,9 +10,11 @@ mod rights;
 mod select;
 mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
+
+use remora_access::Resource;
 
 use super::catalog;
 use super::client::Consul;
@@ -141,6 +143,26 @@ fn report_omissions(selection: &Selection, report: &mut Report) {
     for (item, reason) in &selection.left_out {
         let Reason::Blocked(reason) = reason else { continue };
         omit_item(report, item, reason);
+    }
+}
+
+/// All of Remora's data on which a round depends.
+#[derive(PartialEq)]
+pub(super) struct TargetInputs {
+    history: String,
+    key_list_policy: bool,
+    items: Vec<Item>,
+    names: BTreeSet<(Resource, Vec<u8>)>,
+}
+
+impl TargetInputs {
+    pub(super) async fn read(target: &Target<'_>, scope: &Scope) -> Result<TargetInputs> {
+        Ok(TargetInputs {
+            history: target.status().await?.history_id,
+            key_list_policy: target.api.acl_settings().await?.key_list_policy,
+            items: Side::Remora(target).read(&scope.kinds).await?,
+            names: catalog::read_names(target).await?.into_iter().collect(),
+        })
     }
 }
 

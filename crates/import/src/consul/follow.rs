@@ -144,12 +144,15 @@ async fn follow(
         Some(round) => Ok(round),
         None => rounds.copy_keys().await,
     };
-    let mut target_index = 0;
-    // What may be copied also depends on Remora's ACLs and catalog.
+    let mut target_inputs = None;
     let copy_acls = async |unchanged: Option<Round>| {
-        let seen = std::mem::replace(&mut target_index, rounds.target.status().await?.index);
-        if let Some(round) = unchanged.filter(|_| seen == target_index) {
-            return Ok(round);
+        // Not read before a round that runs anyway, which may have a revocation to copy.
+        let seen = target_inputs.take();
+        if let Some(round) = unchanged {
+            target_inputs = Some(acl::TargetInputs::read(rounds.target, scope).await?);
+            if seen == target_inputs {
+                return Ok(round);
+            }
         }
         let (index, failures) = acl::follow(rounds.consul, rounds.target, scope, origins).await?;
         Ok(Round { index, failures, is_contended: false })

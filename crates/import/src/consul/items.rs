@@ -29,7 +29,7 @@ fn normalize_variables(object: &mut Map<String, Value>, field: &str) {
 }
 
 /// Has no `Debug`, because it holds secrets.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(super) struct Item {
     pub(super) kind: Kind,
     pub(super) id: String,

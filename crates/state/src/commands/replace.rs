@@ -29,7 +29,10 @@ pub(super) fn replace(
     let base = change_set.base();
     match *source {
         ReplacementSource::Backup(id) => {
-            replace_by_backup(change_set, restore::read_staged(base, id)?, *lineage, safeguards)
+            let backup = restore::read_staged(base, id)?;
+            let outcome = replace_by_backup(change_set, backup, *lineage, safeguards)?;
+            change_set.state().check_restored_size()?;
+            Ok(outcome)
         }
         ReplacementSource::Etcd { id, force } => {
             import::import_etcd(change_set, id, *lineage, force, Some(safeguards))
@@ -51,24 +54,28 @@ fn replace_by_backup(
     lineage: u64,
     safeguards: &Safeguards,
 ) -> Result<Outcome, CommandRejected> {
-    let base = change_set.base();
-    let backup = safeguards.prepare_backup(base, backup);
+    let backup = safeguards.prepare_backup(change_set.base(), backup);
     let outcome = restore::apply_backup(change_set, &backup, lineage);
     close::keep_closed(change_set, &safeguards.access)?;
     close::add_missing(change_set, &safeguards.access)?;
-    // Only a quota that the operator has set is checked here. An automatic one must not reject data
-    // that another cluster of the same size has held.
-    let needed = change_set.state().live_size();
-    if let Some(quota) = base.identity.settings.explicit_quota().filter(|it| needed > *it) {
-        let why = ImportRejected::Quota { needed, quota };
-        return Err(CommandRejected::Restore(why.to_string()));
-    }
     Ok(outcome)
 }
 
 impl State {
-    /// Returns the state that the restore of `backup` would lead to. The code of the restore itself
-    /// computes it, so a preview cannot disagree with that.
+    /// Fails if this result of a restore exceeds a quota that the operator has set. An automatic one
+    /// must not reject data that another cluster of the same size has held.
+    pub fn check_restored_size(&self) -> Result<(), CommandRejected> {
+        let needed = self.live_size();
+        match self.identity.settings.explicit_quota().filter(|quota| needed > *quota) {
+            Some(quota) => {
+                Err(CommandRejected::Restore(ImportRejected::Quota { needed, quota }.to_string()))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the state that the restore of `backup` would lead to, whatever its size. The code of
+    /// the restore itself computes it, so a preview cannot disagree with that.
     pub fn preview_restore(
         &self,
         backup: State,

@@ -26,11 +26,15 @@ pub(super) fn of_import(import: &ImportSummary) -> RestoreSummary {
         client: format!("the clients of {} {}", conflict.kind, conflict.name),
         effect: conflict.reason.clone(),
     });
-    RestoreSummary { changes: changes.collect(), revived: Vec::new(), affected: affected.collect() }
+    RestoreSummary {
+        changes: changes.collect(),
+        affected: affected.collect(),
+        ..Default::default()
+    }
 }
 
 pub(super) fn format(summary: &RestoreSummary) -> String {
-    let RestoreSummary { changes, revived, affected } = summary;
+    let RestoreSummary { changes, kept, revived, affected } = summary;
     let counts = changes.iter().map(|DataChanges { kind, added, changed, removed }| {
         [
             kind.clone(),
@@ -40,7 +44,7 @@ pub(super) fn format(summary: &RestoreSummary) -> String {
         ]
     });
     let table = if changes.is_empty() {
-        "The backup has the same data as the cluster.".to_owned()
+        "The restore changes no data.".to_owned()
     } else {
         output::table(["DATA", "APPEAR", "CHANGE", "VANISH"], counts.collect())
     };
@@ -48,10 +52,11 @@ pub(super) fn format(summary: &RestoreSummary) -> String {
         let named = changes.iter().filter(|it| !pick(it).first.is_empty());
         named.map(|it| format!("{}: {}", it.kind, pick(it))).collect()
     };
-    let sections: [(&str, Vec<String>); 5] = [
+    let sections: [(&str, Vec<String>); 6] = [
         ("Appear", names(|it| &it.added)),
         ("Change", names(|it| &it.changed)),
         ("Vanish", names(|it| &it.removed)),
+        ("Not restored", kept.clone()),
         ("Revoked credentials that become valid again", revived.clone()),
         (
             "Running apps and clients that are affected",

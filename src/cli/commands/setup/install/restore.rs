@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 
 use remora_identity::digest_of_secret;
-use remora_model::{bare, host_of};
+use remora_model::bare;
 use remora_state::State;
 use remora_text::errors::error_message;
 
@@ -19,20 +19,17 @@ use crate::cli::commands::recover::{self, Backup};
 use crate::cli::commands::snapshot::read_backup;
 
 const NOT_RESTORED: &str = "the backup was not restored, and nothing was installed";
-const PEER_PORT: u16 = 8300;
 
 pub(super) async fn run(backup: &Path, config: &HostConfig) -> Result {
     let (head, state) = read_backup(backup).map_err(|it| it.error).context(NOT_RESTORED)?;
     let node = config.node().context("--restore needs the setting `node` in the config")?;
-    let with_port = |it: String| if host_of(&it) == it { format!("{it}:{PEER_PORT}") } else { it };
-    let join: Vec<String> = config.join().into_iter().map(with_port).collect();
     system::run("install", ["-d", "-o", USER, "-g", USER, "-m", "0700", DATA])?;
 
     let keys = [Some(Path::new("authority")), config.backup_key_file(), Some(Path::new(CA_KEY))];
     let mut failures = Vec::new();
     for key in keys.into_iter().flatten().filter(|key| key.exists()) {
         let backup = Backup { head: &head, state: state.clone(), key, node: &node };
-        match backup.open(Path::new(DATA), &join).await {
+        match backup.open(Path::new(DATA), &config.join()).await {
             Ok(server) => {
                 recover::complete(server, Path::new(DATA)).await?;
                 warn_of_rotation(&state);
