@@ -24,8 +24,8 @@ pub(in crate::cli) const CONTROL_SOCKET: &str = "/run/remora/control.sock";
 /// The flags that select an agent and authenticate to it.
 #[derive(clap::Args, Clone)]
 pub(in crate::cli) struct ApiArgs {
-    /// Address of the agent: host:port, https://host:port or unix:/path. Of several, separated by
-    /// commas, the first with a quorum is used [env: REMORA_HTTP_ADDR, then CONSUL_HTTP_ADDR]
+    /// Address of the agent: host:port, https://host:port or unix:/path. Of several servers, separated
+    /// by commas, the first with a quorum is used [env: REMORA_HTTP_ADDR, then CONSUL_HTTP_ADDR]
     /// [default: the control socket if you may open it, else 127.0.0.1:8500]
     #[arg(long, value_name = "ADDR")]
     http_addr: Option<String>,

@@ -37,6 +37,7 @@ from .memory_quota import (
     check_apps_of_small_server,
     check_growing_values,
     check_large_quota,
+    check_restore_over_data,
     check_small_follower,
     check_small_leader,
     check_small_newcomer_with_data,
@@ -416,6 +417,7 @@ def cells():
         rows[f"lowered-limit/{name}"] = (check_lowered_limit, table)
         for moment in ("start", "growth"):
             rows[f"small-edge/{name}/{moment}"] = (check_small_edge, name, moment)
+    rows |= {f"quota/restore-over/{it}": (check_restore_over_data, it) for it in (20, 40, 100)}
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),

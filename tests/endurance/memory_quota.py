@@ -100,6 +100,27 @@ def check_values(cluster):
         cluster.remarks.append(f"restore: {other.summarize()}")
 
 
+def check_restore_over_data(cluster, percent):
+    """A backup of a full server meets other data, which fills this share of the quota."""
+    server = cluster.start_server()
+    require(is_out_of_space(Filler(server, VALUES).grow(SERVER)), "no write was refused")
+    backup = str(cluster.directory / "backup")
+    require(server.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
+    server.must("DELETE", "/v1/kv/k/1/?recurse")
+    result = server.cli("snapshot", "restore", "--dry-run", "--prefix", "k/1/", backup)
+    require(f"keys  {ROWS}" in result.stdout, f"a full server has no summary of its own backup: {result.stderr}")
+
+    server.must(*etcd("kv/deleterange", **key_range("k")))
+    Filler(server, VALUES).grow(server.status()["quota"] * percent // 100)
+    for flags in (["--dry-run"], []):
+        result = server.cli("snapshot", "restore", *flags, backup)
+        server.require_running()
+        is_refused = "memory" in result.stderr.splitlines()[-1] if result.returncode else False
+        require(result.returncode == 0 or is_refused, result.stderr)
+        cluster.remarks.append(f"{' '.join(['restore', *flags])}: {'refused' if is_refused else 'done'}")
+    require_reads(server)
+
+
 def check_large_quota(cluster, table):
     """The operator's quota wins, and still kills no server."""
     server = cluster.start_server(config={"limits": {"quota": "1GiB"}})

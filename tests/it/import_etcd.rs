@@ -194,11 +194,22 @@ fn snapshot_files_of_etcd_are_restored_unless_damaged() {
 fn the_clients_of_an_open_etcd_are_named_if_remora_denies_them() {
     let agent = Agent::start(AgentSpec::server("one").with("acl: { enabled: true }"));
     run_ok(&agent, "remora acl bootstrap > management");
-    let (_etcd, _, _) = start_filled_etcd(&agent);
+    let (_etcd, old, _) = start_filled_etcd(&agent);
     let from = agent.spec.loopback.0;
     let import = format!("remora import etcd --from {from}:2379 --token-file management");
     assert_fails(&agent, &format!("{import} --dry-run"), "--accept access");
     run_ok(&agent, &format!("{import} --accept access"));
+
+    // The mirror image: a file that closes an open cluster.
+    let close = ["user add root:pw", "user grant-role root root", "auth enable"];
+    for words in close.into_iter().chain(["--user root:pw snapshot save closed.db"]) {
+        run_ok(&agent, &format!("{old} {words}"));
+    }
+    let open = Agent::start(AgentSpec::server("two"));
+    let file = agent.path("closed.db");
+    let said = run_ok(&open, &format!("remora snapshot restore --dry-run {}", file.display()));
+    assert!(said.contains("clients without a login: are denied"), "{said}");
+    run_ok(&open, "remora kv put still open");
 }
 
 #[test]

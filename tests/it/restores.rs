@@ -32,7 +32,7 @@ fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
     run_ok(&server, "remora acl bootstrap > management");
     let rules = r#"service "web" { policy = "write" } key_prefix "web/" { policy = "read" }"#;
     let setup = format!(
-        "remora kv put web/color blue; remora kv put other/a 1; remora register --name db --port 1
+        "remora kv put web/color blue; remora kv put other/a 1
         remora acl policy create --name web --rules '{rules}'
         remora acl token create --accessor {OLD} --policy-name global-management --description leaked
         remora snapshot save backup
@@ -100,6 +100,10 @@ fn a_restore_names_every_change_of_rights_and_what_it_keeps() {
             format!("token {TOKEN}: get the former rules of policy a"),
         ),
         (
+            "remora acl policy update --name a --rules ''".to_owned(),
+            "again:\n  key:read on \"a\" in policy a".to_owned(),
+        ),
+        (
             "remora acl enable --default-policy allow; remora snapshot save open".to_owned(),
             "clients without a token: are denied".to_owned(),
         ),
@@ -122,6 +126,12 @@ fn an_agent_without_policies_is_affected_by_the_keys_that_its_files_read() {
     run_ok(&server, "remora snapshot save backup && remora kv put a 1 && remora kv put ab 1");
     let summary = run_ok(&server, "remora snapshot restore --dry-run backup");
     assert_has(&summary, &["the agent on server: loses the keys a\n"]);
+
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    assert_eq!(run_ok(&server, "remora snapshot restore --dry-run backup"), summary);
+    edge.pause();
+    let summary = run_ok(&server, "remora snapshot restore --dry-run backup");
+    assert_has(&summary, &["the agents on edge: have not reported"]);
 }
 
 #[test]

@@ -1,18 +1,23 @@
 //! `/admin/import/etcd`: imports etcd's keys, leases, users and roles.
 
+use std::pin::pin;
+
 use axum::Extension;
 use axum::body::Body;
 use axum::response::Response;
+use bytes::Bytes;
+use futures::StreamExt as _;
 use http::{Request, StatusCode};
 
 use remora_access::DefaultPolicy;
 use remora_admin_api::ImportParams;
 use remora_cluster::{AdminError, AuthenticatedCaller, Cluster, ImportError, ImportOptions};
+use remora_http::{BodyError, pieces};
+use remora_model::limits;
 use remora_state::{Command, CommandRejected, ImportRejected};
 
 use super::cluster::acl::enable_acls;
 use super::cluster::{ApiError, Result};
-use super::snapshot::upload::receive;
 use super::snapshot::{Limiter, admit};
 use super::{AdminState, JSON, build_response};
 
@@ -30,7 +35,8 @@ pub async fn etcd(
                     and the number `source`";
         return Err(ApiError::Request(text.to_owned()));
     };
-    let data = receive(&parts, request.into_body()).await?;
+    let max = parts.cluster.snapshot().size_limits().backup;
+    let data = receive(request.into_body(), max).await?;
     let options = ImportOptions { force, stale, source };
     let result = if dry_run {
         parts.cluster.preview_import(&data, options).await
@@ -84,6 +90,32 @@ fn parse_params(query: Option<&str>) -> Option<ImportParams> {
         }
     }
     Some(options)
+}
+
+/// Reads a body of at most `max` bytes, in pieces of the log. One buffer would double as it grows.
+async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>> {
+    let mut pieces = pin!(pieces(body, limits::HTTP_BODY_TIMEOUT));
+    let (mut data, mut rest, mut len) = (Vec::new(), Vec::new(), 0);
+    while let Some(piece) = pieces.next().await {
+        let piece = piece.map_err(|error| match error {
+            BodyError::Slow(_) => ApiError::Other(StatusCode::REQUEST_TIMEOUT, error.to_string()),
+            _ => ApiError::Request(error.to_string()),
+        })?;
+        len += piece.len() as u64;
+        // The excess is read too, or the client would lose the response.
+        if len <= max {
+            rest.extend_from_slice(&piece);
+        }
+        while rest.len() >= limits::RESTORE_CHUNK {
+            data.push(Bytes::copy_from_slice(rest.drain(..limits::RESTORE_CHUNK).as_slice()));
+        }
+    }
+    if len > max {
+        let text = format!("an import has at most {max} bytes after compression");
+        return Err(ApiError::Other(StatusCode::PAYLOAD_TOO_LARGE, text));
+    }
+    data.extend((!rest.is_empty()).then(|| rest.into()));
+    Ok(data)
 }
 
 fn status_of(error: &ImportError) -> StatusCode {

@@ -7,7 +7,7 @@ pub(super) mod keys;
 pub(super) mod preview;
 #[cfg(test)]
 mod tests;
-pub(super) mod upload;
+mod upload;
 
 use std::sync::Arc;
 

@@ -85,9 +85,9 @@ pub(super) async fn key_reads(
     scheduler: &Scheduler,
 ) -> Result<BTreeMap<NodeId, Vec<KeyRead>>> {
     let results = scheduler.ask(parts, Question::FilesWithKeys, false).await?;
-    let reads = results.answers.iter().map(|(agent, answer)| {
-        let files: Vec<FileProgress> = serde_json::from_slice(answer).unwrap_or_default();
-        (*agent, files.into_iter().flat_map(|file| file.reads).collect())
+    let reads = results.answers.iter().filter_map(|(agent, answer)| {
+        let files: Vec<FileProgress> = serde_json::from_slice(answer).ok()?;
+        Some((*agent, files.into_iter().flat_map(|file| file.reads).collect()))
     });
     Ok(reads.collect())
 }

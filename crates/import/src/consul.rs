@@ -91,6 +91,7 @@ pub async fn import(args: &Options<'_>, consul: &Consul, target: &Target<'_>) ->
     let mut report = Report::default();
     let mut obstacles = Obstacles::default();
     let (agent, scope) = inspect(args, consul, target, &mut report).await?;
+    acl::report_lost_access(consul, target, &agent, &scope, &mut report).await?;
     state_file::check_writable(args.state)?;
     let status = target.status().await?;
     let mut origins = Origins::load(args.state, &status.cluster_id)?;

@@ -99,7 +99,7 @@ impl Report {
         self.not_copied.clear();
         self.lost_access.clear();
         for Omission { kind, name, reason, .. } in std::mem::take(&mut self.omissions) {
-            if [omitted::EXCLUDED, omitted::COMPARISON, omitted::ACCESS].contains(&kind) {
+            if [omitted::EXCLUDED, omitted::COMPARISON].contains(&kind) {
                 self.omit(kind, name, reason);
             }
         }

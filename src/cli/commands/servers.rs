@@ -5,7 +5,10 @@ mod resize_plan;
 
 use std::time::Duration;
 
-use remora_admin_api::{ClusterSettings, Server, SettingsRequest};
+use tokio::net::lookup_host;
+
+use remora_admin_api::{ClusterSettings, Server, ServerList, SettingsRequest};
+use remora_model::host_of;
 use remora_text::printable;
 use remora_text::units::{count, human_bytes, human_duration};
 
@@ -131,13 +134,23 @@ async fn transfer(common: &CommonArgs, server: Option<&str>) -> Result {
 
 async fn remove(common: &CommonArgs, server: &str) -> Result {
     let api = common.api.open()?;
-    let members = api.servers().await?.value.servers;
-    let is_member = |name: &&String| members.iter().any(|it| it.name.eq_ignore_ascii_case(name));
-    let names = [vec![server.to_owned()], init::node_names(server)].concat();
-    let server = names.iter().find(is_member).map_or(server, String::as_str);
+    let list = api.servers().await?.value;
+    let server = find_by_host(&list, server).await.unwrap_or(server);
     let response = api.remove_server(server).await?;
     super::revoke::warn_unless_excluded(response.excluded);
     common.output.print(&response, &format!("removed server {}", printable(server)))
+}
+
+/// Returns the name of the server that runs on this host. The first label of a host proves
+/// nothing: with another domain, it may be a typo, or a host of another cluster.
+async fn find_by_host<'a>(list: &'a ServerList, host: &str) -> Option<&'a str> {
+    let named = |name: &str| list.servers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
+    let names = init::node_names(host);
+    let server = named(host).or_else(|| names.iter().find_map(|name| named(name)))?;
+    let is_listed = list.join.iter().any(|it| host_of(it).eq_ignore_ascii_case(host));
+    let mut addresses = lookup_host((host, 0)).await.into_iter().flatten();
+    let has_address = addresses.any(|it| it.ip().to_string() == host_of(&server.address));
+    (is_listed || has_address).then_some(&server.name)
 }
 
 fn describe(settings: &ClusterSettings) -> String {

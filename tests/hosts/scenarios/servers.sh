@@ -88,6 +88,8 @@ fails 'runs a server' deploy app-web s1.example
 
 # Removed agents stay out after a restart. The server exits, so systemd restarts it.
 remora snapshot save last.backup
+fails 's3.exmaple' remora servers remove s3.exmaple
+fails 'without its data' on s3.example 'sed -i "s,^data_dir: .*,&/new," s3.example/remora.yaml; s3.example/install'
 remora servers remove s3
 remora revoke web1
 ssh $edge systemctl restart remora

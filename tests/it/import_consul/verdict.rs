@@ -137,8 +137,15 @@ fn the_clients_of_an_open_consul_are_named_until_remora_is_open_too() {
         assert_has(&report.unwrap_err(), &parts);
     }
     import(&setup, &["--accept", "access"]).unwrap();
-    setup.remora.post("/admin/acl", r#"{"enabled": true, "default_policy": "allow"}"#).unwrap();
-    import(&setup, &[]).unwrap();
+
+    // The verdict of a follower is about the time at which it ends.
+    for policy in ["allow", "deny"] {
+        let follower = setup.import(TOKEN, &["--follow"]);
+        follower.wait_for("following Consul");
+        let settings = json!({ "enabled": true, "default_policy": policy });
+        setup.remora.post("/admin/acl", settings.to_string()).unwrap();
+        assert_eq!(follower.stop().is_ok(), policy == "allow");
+    }
 }
 
 #[test]

@@ -13,13 +13,8 @@ use remora_state::{Key, State};
 
 use super::differences::{KeyChanges, key_name};
 
-/// The running agents that have the same services and policies.
-#[derive(Default)]
-struct App<'a> {
-    hosts: Names,
-    /// The keys that their files read, each with whether it is a prefix.
-    reads: BTreeSet<(&'a str, bool)>,
-}
+/// The keys that an agent's files read, each with whether it is a prefix.
+type Reads<'a> = BTreeSet<(&'a str, bool)>;
 
 /// `after` supplies the rights after the restore, and `keys` its changes of keys.
 pub(super) fn apps(
@@ -28,17 +23,26 @@ pub(super) fn apps(
     keys: &KeyChanges,
     reads: &BTreeMap<NodeId, Vec<KeyRead>>,
 ) -> Vec<AffectedClient> {
-    let mut apps = BTreeMap::<_, App<'_>>::new();
-    for member in before.members().filter(|member| before.is_running(member)) {
-        let policies = before.policies_of(member.id).cloned();
-        let app = apps.entry((app_name(before, member), policies)).or_default();
-        app.hosts.push(|| member.name.to_string());
-        let reads = reads.get(&member.id).into_iter().flatten();
-        app.reads.extend(reads.map(|it| (it.name.as_str(), it.scope != ReadScope::Key)));
+    // The hosts of one app have the same services, policies and files.
+    let mut apps = BTreeMap::<_, Names>::new();
+    let mut silent = Names::default();
+    // An unreachable agent counts too, because its app may still run.
+    for member in before.members().filter(|member| !before.has_left(member)) {
+        let own = reads.get(&member.id);
+        if own.is_none() && !keys.is_empty() {
+            silent.push(|| member.name.to_string());
+        }
+        let own = own.into_iter().flatten();
+        let own: Reads<'_> = own.map(|it| (it.name.as_str(), it.scope != ReadScope::Key)).collect();
+        let app = (app_name(before, member), before.policies_of(member.id).cloned(), own);
+        apps.entry(app).or_default().push(|| member.name.to_string());
     }
-    let mut affected = Vec::new();
-    for ((name, policies), app) in &apps {
-        let used = used_keys(before, keys, app, policies.as_deref().unwrap_or_default());
+    let mut affected = Vec::from_iter((silent.count > 0).then(|| AffectedClient {
+        client: format!("the agents on {silent}"),
+        effect: "have not reported which keys their files read, so they may be affected".to_owned(),
+    }));
+    for ((name, policies, reads), hosts) in &apps {
+        let used = used_keys(before, keys, reads, policies.as_deref().unwrap_or_default());
         let (removed, changed): (Vec<_>, Vec<_>) =
             used.into_iter().partition(|key| keys[*key].after.is_none());
         let names = |keys: Vec<&Key>| keys.into_iter().map(|key| key_name(key)).collect::<Names>();
@@ -46,7 +50,7 @@ pub(super) fn apps(
             vec![("loses the keys", names(removed)), ("gets other values of", names(changed))];
         effects.extend(policies.iter().flat_map(|it| lost_rights(before, after, it)));
         for (effect, names) in effects.into_iter().filter(|(_, names)| names.count > 0) {
-            let client = format!("{name} on {}", app.hosts);
+            let client = format!("{name} on {hosts}");
             affected.push(AffectedClient { client, effect: format!("{effect} {names}") });
         }
     }
@@ -60,28 +64,28 @@ fn app_name(state: &State, member: &Member) -> String {
     if names.is_empty() { "the agent".to_owned() } else { Names::from_iter(names).to_string() }
 }
 
-/// Returns the changed keys that an app's files read, or that its policies allow.
+/// Returns the changed keys that an agent's files read, or that its policies allow.
 fn used_keys<'a>(
     state: &State,
     keys: &'a KeyChanges,
-    app: &App<'_>,
+    reads: &Reads<'_>,
     policies: &[AclId],
 ) -> BTreeSet<&'a Key> {
     let with_prefix = |prefix: Vec<u8>| {
         let from = keys.range(Key::from(prefix.clone())..).map(|(key, _)| key);
         from.take_while(move |key| key.starts_with(&prefix))
     };
-    let read = app.reads.iter().flat_map(|&(name, is_prefix)| {
+    let read = reads.iter().flat_map(|&(name, is_prefix)| {
         with_prefix(name.into()).take_while(move |key| is_prefix || key.len() == name.len())
     });
-    let named = names_in_key_rules(state, policies).into_iter().flat_map(with_prefix);
+    let named = names_in_rules(state, policies, Resource::Key).into_iter().flat_map(with_prefix);
     read.chain(named.filter(|key| may_read(state, policies, key))).collect()
 }
 
-/// Returns the keys and prefixes that policies mention. They can allow no key outside those.
-fn names_in_key_rules(state: &State, policies: &[AclId]) -> BTreeSet<Vec<u8>> {
+/// Returns the names and prefixes that policies mention. They can allow nothing outside those.
+fn names_in_rules(state: &State, policies: &[AclId], resource: Resource) -> BTreeSet<Vec<u8>> {
     let rules = policies.iter().filter_map(|id| parse_rules(&state.acl().policy(*id)?.text).ok());
-    rules.flat_map(|rules| Vec::from_iter(rules.edges(Resource::Key))).collect()
+    rules.flat_map(|rules| Vec::from_iter(rules.edges(resource))).collect()
 }
 
 fn may_read(state: &State, policies: &[AclId], key: &Key) -> bool {
@@ -95,13 +99,18 @@ fn lost_rights(
     policies: &Arc<[AclId]>,
 ) -> [(&'static str, Names); 2] {
     let [old, new] = [before, after].map(|it| it.acl().catalog_rights(policies, Role::Edge));
-    let services = before.service_names().map(|name| name.as_str());
-    let services = services.filter(|name| old != new && old.service(name) && !new.service(name));
+    // A service may have no instance at this moment.
+    let named = names_in_rules(before, policies, Resource::Service).into_iter();
+    let named = named.filter_map(|name| String::from_utf8(name).ok());
+    let named = named.filter(|name| !name.is_empty() && !name.ends_with('\0'));
+    let registered = before.service_names().map(|name| name.as_str().to_owned());
+    let is_lost = |name: &String| old.service(name) && !new.service(name);
+    let services: BTreeSet<String> = registered.chain(named).filter(is_lost).collect();
 
     let text = |state: &State, id: &AclId| state.acl().policy(*id).map(|it| it.text.clone());
     let mut keys = BTreeSet::new();
     if policies.iter().any(|id| text(before, id) != text(after, id)) {
-        for prefix in names_in_key_rules(before, policies) {
+        for prefix in names_in_rules(before, policies, Resource::Key) {
             let named = after.keys_with_prefix(&prefix).map(|(key, _)| key);
             let lost =
                 named.filter(|it| may_read(before, policies, it) && !may_read(after, policies, it));
@@ -109,7 +118,7 @@ fn lost_rights(
         }
     }
     [
-        ("may no longer look up", services.map(str::to_owned).collect()),
+        ("may no longer look up", services.into_iter().collect()),
         ("may no longer read", keys.into_iter().collect()),
     ]
 }

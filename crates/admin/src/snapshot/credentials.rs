@@ -123,7 +123,19 @@ pub(super) fn revived(before: &State, after: &State) -> Vec<String> {
         let regained = only_in(&it.after, &it.before);
         (regained.count > 0).then(|| format!("{regained} of {}", it.names.0))
     });
-    tokens.chain(methods).chain(rules).chain(users).chain(grants).collect()
+    let policies = after.acl().policies().filter_map(|policy| {
+        let current = before.acl().policy(policy.id).filter(|it| it.text != policy.text)?;
+        Some(format!("{} in policy {}", regained_right(&current.text, &policy.text)?, policy.name))
+    });
+    tokens.chain(methods).chain(rules).chain(users).chain(grants).chain(policies).collect()
+}
+
+/// Describes one right that only the restored rules of a policy grant.
+fn regained_right(current: &str, restored: &str) -> Option<String> {
+    let [current, restored] = [current, restored]
+        .map(|text| remora_access::Grants::in_remora(&BTreeSet::from([text.to_owned()]), false));
+    let names = Vec::from_iter(restored.names().chain(current.names()));
+    restored.excess(&[current], names.into_iter())
 }
 
 /// Returns the clients whose credentials end or get other rights.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use remora_access::{AclCommand, AclTokenPut, DefaultPolicy, PasswordHash, SecretId, UserCommand};
 use remora_admin_api::{RestoreSummary, RestoredKeys};
 use remora_cluster::{AuthenticatedCaller, Cluster};
-use remora_model::{AclId, LeaseId, limits};
+use remora_model::{AclId, LeaseId, NodeId, limits};
 use remora_state::{Command, Put, Safeguards, State};
 
 use super::upload::Transition;
@@ -30,7 +30,12 @@ fn transition(cluster: &Cluster, backup: &Arc<State>) -> Transition {
 }
 
 fn summary(cluster: &Cluster, backup: &Arc<State>, prefix: Option<&str>) -> RestoreSummary {
-    preview::summarize(&transition(cluster, backup), prefix, &BTreeMap::new()).unwrap()
+    preview::summarize(
+        &transition(cluster, backup),
+        prefix,
+        &BTreeMap::from([(NodeId(1), Vec::new())]),
+    )
+    .unwrap()
 }
 
 #[tokio::test(start_paused = true)]

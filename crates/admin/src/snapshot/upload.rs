@@ -4,18 +4,21 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
-use bytes::Bytes;
 use futures::StreamExt as _;
 use http::StatusCode;
 
-use remora_cluster::{BackupFileError, Consistency, TrailerStripper, Unpacker};
-use remora_http::{BodyError, pieces};
+use remora_cluster::{Consistency, TrailerStripper, unpack_upload};
+use remora_http::pieces;
+use remora_lifecycle::memory::{self, Pressure};
 use remora_lifecycle::run_blocking;
 use remora_model::limits;
 use remora_state::{BackupReader, Safeguards, State};
 
 use crate::AdminParts;
 use crate::cluster::{ApiError, Result};
+
+/// The bytes of a backup that are decoded between two samples of the memory.
+const BATCH: usize = 256 * 1024;
 
 /// The current state, and the one that the restore of a backup would lead to.
 pub(super) struct Transition {
@@ -31,7 +34,7 @@ impl Transition {
         safeguards: &Safeguards,
     ) -> Result<Transition> {
         let after = before.preview_restore(backup.clone(), safeguards);
-        let after = after.map_err(|error| ApiError::Request(error.to_string()))?;
+        let after = after.map_err(invalid)?;
         Ok(Transition { before, after, backup })
     }
 
@@ -48,54 +51,53 @@ impl Transition {
         allow_open: bool,
         work: impl FnOnce(Transition) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let file = receive(parts, body).await?;
+        let backup = read_backup(body, &parts.cluster.snapshot()).await?;
         let before = parts.cluster.read(Consistency::Linearizable).await?;
         let safeguards = Safeguards { allow_open, ..parts.cluster.safeguards() };
-        let result = run_blocking(move || {
-            let backup = decode(file, &before).map_err(|it| ApiError::Request(it.to_string()))?;
-            Transition::new(before, backup, &safeguards).and_then(work)
-        });
+        let result =
+            run_blocking(move || Transition::new(before, backup, &safeguards).and_then(work));
         result.await.map_err(|error| ApiError::Failed(error.to_string()))?
     }
 }
 
-/// Reads a body up to the size of a backup, in pieces of the log. One buffer would double as it grows.
-pub(crate) async fn receive(parts: &AdminParts, body: Body) -> Result<Vec<Bytes>> {
-    let max = parts.cluster.snapshot().size_limits().backup;
-    let mut pieces = pin!(pieces(body, limits::HTTP_BODY_TIMEOUT));
-    let (mut data, mut rest, mut len) = (Vec::new(), Vec::new(), 0);
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(|error| match error {
-            BodyError::Slow(_) => ApiError::Other(StatusCode::REQUEST_TIMEOUT, error.to_string()),
-            _ => ApiError::Request(error.to_string()),
-        })?;
-        len += piece.len() as u64;
-        // The excess is read too, or the client would lose the response.
-        if len <= max {
-            rest.extend_from_slice(&piece);
-        }
-        while rest.len() >= limits::RESTORE_CHUNK {
-            data.push(Bytes::copy_from_slice(rest.drain(..limits::RESTORE_CHUNK).as_slice()));
-        }
-    }
-    if len > max {
-        let text = format!("an upload has at most {max} bytes after compression");
-        return Err(ApiError::Other(StatusCode::PAYLOAD_TOO_LARGE, text));
-    }
-    data.extend((!rest.is_empty()).then(|| rest.into()));
-    Ok(data)
+fn invalid(error: impl ToString) -> ApiError {
+    ApiError::Request(error.to_string())
 }
 
-/// Decodes a file in any form that a restore accepts, within the memory that a restore may use.
-fn decode(file: Vec<Bytes>, target: &State) -> Result<State, BackupFileError> {
-    let mut reader = BackupReader::for_file(target, file.iter().map(|it| it.len() as u64).sum());
-    let (mut unpacker, mut stripper) = (Unpacker::default(), TrailerStripper::default());
-    for part in file {
-        for piece in part.chunks(Unpacker::PIECE) {
-            reader.push(&stripper.push(&unpacker.push(piece)?))?;
+/// Decodes a file in any form that a restore accepts. The file is not kept, and rows that `target`
+/// has too are shared with it, so a recent backup needs little memory.
+async fn read_backup(body: Body, target: &State) -> Result<State> {
+    let mut file = pin!(unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT)));
+    let (mut reader, mut stripper) =
+        (BackupReader::for_file(target, 0), TrailerStripper::default());
+    let (resident, mut gathered) = (memory::budget().resident(), Vec::new());
+    while let Some(piece) = file.next().await {
+        gathered.extend(stripper.push(&piece.map_err(invalid)?));
+        if gathered.len() < BATCH {
+            continue;
         }
+        reader = match decode(reader, std::mem::take(&mut gathered), resident).await {
+            Ok(reader) => reader,
+            Err(error) => {
+                // A client that is still sending would lose the response.
+                while file.next().await.is_some_and(|piece| piece.is_ok()) {}
+                return Err(error);
+            }
+        };
     }
-    reader.push(&stripper.push(&unpacker.finish()?))?;
-    reader.push(&stripper.finish()?)?;
-    Ok(reader.finish()?.1)
+    gathered.extend(stripper.finish().map_err(invalid)?);
+    Ok(decode(reader, gathered, resident).await?.finish().map_err(invalid)?.1)
+}
+
+/// Fails if memory has run short since it was at `resident`. The reader's own limit is an estimate
+/// for the servers as a whole, and a preview must not endanger this one.
+async fn decode(mut reader: BackupReader, bytes: Vec<u8>, resident: usize) -> Result<BackupReader> {
+    let decoded = run_blocking(move || reader.push(&bytes).map(|()| reader)).await;
+    let reader = decoded.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(invalid)?;
+    let budget = memory::budget();
+    if budget.sample_reserved() >= Pressure::Full || budget.has_run_short_since(resident) {
+        let why = "this server has too little memory to hold the backup beside its data";
+        return Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()));
+    }
+    Ok(reader)
 }

@@ -26,7 +26,7 @@ use read::Side;
 use select::{Reason, Selection, select};
 
 pub(super) use plan::{Mode, plan};
-pub(super) use rights::check_access;
+pub(super) use rights::{check_access, report_lost_access};
 pub(super) use write::apply;
 
 /// Number of requests for single items that are in flight.

@@ -112,6 +112,7 @@ impl<'a> Follower<'a> {
         let Follower { consul, target, agent, .. } = *self;
         let listed = async {
             acl::compare(consul, target, scope, &acl::Rejections::new(), origins, report).await?;
+            acl::report_lost_access(consul, target, agent, scope, report).await?;
             keys::read_source(consul).await?.report_omissions(report);
             catalog::read_source(consul, true).await?.report_omissions(report);
             left_out::list(consul, agent, report).await

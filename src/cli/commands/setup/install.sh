@@ -4,4 +4,4 @@ if ! remora install --help >/dev/null 2>&1; then
     echo "$0: install the remora package first, in version 0.4.0 or later" >&2
     exit 1
 fi
-exec remora install --dir "$(dirname "$0")" "$@"
+exec remora install --dir "$(dirname "$(readlink -f "$0")")" "$@"

@@ -171,7 +171,8 @@ async fn preview(api: &Client, args: &Args, upload: &Upload) -> Result<RestoreSu
     let (body, on_progress) = upload.start("comparing")?;
     if upload.etcd.is_some() && args.key_prefix().is_none() {
         let params = ImportParams { force: true, dry_run: true, ..ImportParams::default() };
-        return Ok(summary::of_import(&api.import_etcd(body, params, on_progress).await?));
+        let import = api.import_etcd(body, params, on_progress).await?;
+        return Ok(summary::of_import(&import, api.caller().await?.users));
     }
     let changes =
         api.preview_restore(body, args.key_prefix(), args.allow_open, on_progress).await?;

@@ -6,8 +6,9 @@ use remora_text::printable;
 
 use crate::cli::console::output;
 
-/// Converts the preview of etcd's snapshot, which has only counts.
-pub(super) fn of_import(import: &ImportSummary) -> RestoreSummary {
+/// Converts the preview of etcd's snapshot, which has only counts. `had_users`: whether etcd's
+/// authentication is enabled already.
+pub(super) fn of_import(import: &ImportSummary, had_users: bool) -> RestoreSummary {
     let tables = [
         ("keys", import.keys),
         ("leases", import.leases),
@@ -22,10 +23,22 @@ pub(super) fn of_import(import: &ImportSummary) -> RestoreSummary {
         changed: unnamed(counts.replaced),
         removed: unnamed(counts.deleted),
     });
-    let affected = import.conflicts.iter().map(|conflict| AffectedClient {
-        client: format!("the clients of {} {}", conflict.kind, conflict.name),
-        effect: conflict.reason.clone(),
+    let conflicts = import.conflicts.iter().map(|it| {
+        (
+            format!("the clients of {} {}", it.kind, it.name),
+            format!("it is overwritten ({})", it.reason),
+        )
     });
+    let closing = (import.auth_enabled && !had_users).then_some((
+        "clients without a login",
+        "are denied, because the file enables authentication. Unless services are registered, ACLs \
+         then close the catalog and DNS too",
+    ));
+    let watches = (!import.repeated && !import.continues_watches)
+        .then_some(("watchers", "get ErrCompacted, and must read again"));
+    let general = closing.into_iter().chain(watches).map(|(a, b)| (a.to_owned(), b.to_owned()));
+    let affected =
+        general.chain(conflicts).map(|(client, effect)| AffectedClient { client, effect });
     RestoreSummary {
         changes: changes.collect(),
         affected: affected.collect(),

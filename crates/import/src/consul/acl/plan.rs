@@ -23,7 +23,7 @@ const UNKNOWN: &str = "only Remora has it, and the record of the earlier import 
 const DNS_NEEDS_TOKEN: &str = "The anonymous token cannot read all services and nodes. Before you \
                                point DNS at Remora, put the token of Consul's DNS \
                                (`acl.tokens.default` or `acl.tokens.dns`) in `dns.token_file` or \
-                               `acl.token_file`.";
+                               `acl.token_file`. HTTP clients without a token need the second.";
 
 /// Which of Remora's items a plan may change.
 #[derive(Clone, Copy)]

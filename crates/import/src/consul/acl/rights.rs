@@ -36,24 +36,16 @@ pub(in crate::consul) async fn check_access(
     let mut scope = Scope { kinds: vec![Kind::Query], datacenter, ..Scope::default() };
     if field(agent, "/DebugConfig/ACLsEnabled") == false {
         check_servers_have_no_acls(consul).await?;
-        report_clients_without_token(consul, target, report).await?;
         return Ok(scope);
     }
     if !skip_acls && field(agent, "/Config/Server") == false {
         let why = "only Consul's servers know `enable_key_list_policy`: use a server for --from";
         report.omit(omitted::COMPARISON, "the ACL settings", why);
     }
-    // A client agent may be configured with another default policy than the servers.
-    let allows = field(agent, "/Config/Server") == true
-        && ["/DebugConfig/ACLDefaultPolicy", "/DebugConfig/ACLResolverSettings/ACLDefaultPolicy"]
-            .iter()
-            .any(|pointer| field(agent, pointer) == "allow");
+    let allows = allows_by_default(agent);
     if let Some(permission) = missing_permission(&own_rules(consul).await?, allows) {
         let cause = format!("the token for Consul lacks {permission}, so data would be missing");
         return Err(anyhow!("{cause}: {USE_MANAGEMENT}"));
-    }
-    if allows {
-        report_clients_without_token(consul, target, report).await?;
     }
     if skip_acls {
         report.omit(omitted::EXCLUDED, "ACLs", "--no-acls was given");
@@ -67,16 +59,7 @@ pub(in crate::consul) async fn check_access(
              acl bootstrap`; or copy the data without its protection with --no-acls"
         ));
     }
-    if allows && !target.allows_by_default {
-        let why = "Consul's default policy is allow, and Remora's is deny: a token may do only what \
-                   its rules state";
-        report.omit(omitted::ACCESS, "every token", why);
-    }
     scope.allows_by_default = allows;
-    if target.key_list_policy && !has_key_list_policy(agent) {
-        let why = "only Remora has the key list policy enabled: a token needs `list` to list keys";
-        report.omit(omitted::ACCESS, "tokens that list keys", why);
-    }
     if has_key_list_policy(agent) && !target.key_list_policy {
         ensure!(
             target.feature_level >= Feature::AclTemplates.level(),
@@ -95,14 +78,37 @@ pub(in crate::consul) async fn check_access(
     Ok(scope)
 }
 
-/// Names the hosts whose clients need no token in Consul, if they would need one in Remora.
-async fn report_clients_without_token(
+/// A client agent may be configured with another default policy than the servers.
+fn allows_by_default(agent: &Value) -> bool {
+    field(agent, "/Config/Server") == true
+        && ["/DebugConfig/ACLDefaultPolicy", "/DebugConfig/ACLResolverSettings/ACLDefaultPolicy"]
+            .iter()
+            .any(|pointer| field(agent, pointer) == "allow")
+}
+
+/// Names the clients that Remora's settings deny something that Consul's allow. It reads those of
+/// Remora anew, because an operator may open or close the cluster during `--follow`.
+pub(in crate::consul) async fn report_lost_access(
     consul: &Consul,
     target: &Target<'_>,
+    agent: &Value,
+    scope: &Scope,
     report: &mut Report,
 ) -> Result<()> {
-    if !target.settings.has_acls || target.allows_by_default {
+    let ours = target.api.acl_settings().await?;
+    let has_tokens = scope.kinds.contains(&Kind::Token);
+    if has_tokens && ours.key_list_policy && !has_key_list_policy(agent) {
+        let why = "only Remora has the key list policy enabled: a token needs `list` to list keys";
+        report.omit(omitted::ACCESS, "tokens that list keys", why);
+    }
+    let is_open = field(agent, "/DebugConfig/ACLsEnabled") == false || allows_by_default(agent);
+    if !is_open || !ours.enabled || ours.default_policy == "allow" {
         return Ok(());
+    }
+    if has_tokens {
+        let why = "Consul's default policy is allow, and Remora's is deny: a token may do only what \
+                   its rules state";
+        report.omit(omitted::ACCESS, "every token", why);
     }
     let why = "Consul allows clients without a token, and Remora denies them: their lookups would be \
                empty, and their writes would fail. Run `remora acl enable --default-policy allow` for \

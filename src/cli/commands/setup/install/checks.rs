@@ -84,6 +84,11 @@ fn check_identity(config: &HostConfig, installed: &HostConfig) -> Result<()> {
         cluster_id.is_none() || !["server", "relay"].contains(&role),
         "this host runs a {role}, which an app's edge would replace: install the app on another host"
     );
+    ensure!(
+        !installed.is_server() || config.data_dir() == installed.data_dir(),
+        "with another data_dir, this server would start without its data. Stop it, move the data \
+         there, and add --force"
+    );
     let is_same_cluster = match cluster_id {
         Some(id) => stored_cluster().is_none_or(|stored| format!("{stored:032x}") == id.trim()),
         // A server's directory has secrets instead, which are rotated one at a time.

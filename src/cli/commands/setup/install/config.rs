@@ -44,6 +44,10 @@ impl HostConfig {
         text(&self.0["node"])
     }
 
+    pub(super) fn data_dir(&self) -> Option<&Path> {
+        self.0["data_dir"].as_str().map(Path::new)
+    }
+
     pub(super) fn role(&self) -> Option<&str> {
         self.0["role"].as_str()
     }

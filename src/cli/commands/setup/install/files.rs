@@ -33,7 +33,10 @@ fn sources() -> Result<Vec<PathBuf>> {
         }
     }
     files.push(CONFIG.into());
-    files.retain(|file| file.is_file());
+    // Editors leave hidden files beside the templates.
+    let is_hidden =
+        |file: &Path| file.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."));
+    files.retain(|file| file.is_file() && !is_hidden(file));
     Ok(files)
 }
 
