@@ -60,6 +60,7 @@ fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
             &format!("valid again:\n  management token {OLD} (leaked)"),
             "web on web1: loses the keys web/size",
             "web on web1: gets other values of web/color",
+            "web on web1: gets the former rules of policy web",
             "web on web1: may no longer look up db",
             &format!("the clients with token {NEW}: lose their token"),
         ],
@@ -102,6 +103,13 @@ fn a_restore_names_every_change_of_rights_and_what_it_keeps() {
         (
             "remora acl policy update --name a --rules ''".to_owned(),
             "again:\n  key:read on \"a\" in policy a".to_owned(),
+        ),
+        (
+            format!(
+                r#"remora acl policy create --name block --rules 'key "a" {{ policy = "deny" }}'
+                {update} --policy-name global-management --policy-name block"#
+            ),
+            format!("again:\n  key:read on \"a\" of token {TOKEN}"),
         ),
         (
             "remora acl enable --default-policy allow; remora snapshot save open".to_owned(),
@@ -171,6 +179,14 @@ fn a_restore_of_keys_touches_nothing_else() {
     run_ok(&server, "gzip -c backup | gunzip | remora snapshot restore --keys-only -");
     assert_eq!(values(), "old,old,,old,old");
     assert_eq!(untouched(), before);
+
+    // Writes and deletions after the summary stay.
+    let backup = std::fs::read(server.path("backup")).unwrap();
+    let preview = client.request("PUT", "/admin/snapshot/preview?prefix=", Some(&backup)).unwrap();
+    run_ok(&server, "remora kv put web/added late && remora kv del db/a");
+    let path = format!("/admin/snapshot/keys?prefix=&since={}", preview.json()["revision"]);
+    let result = client.request("PUT", &path, Some(&backup)).unwrap().json();
+    assert_eq!(result, json!({ "written": 0, "deleted": 0, "skipped": 2 }));
 
     // An unset variable or a misspelled parameter must not restore more than was meant.
     assert_eq!(fails(&server, "remora snapshot restore --prefix '' backup").0, Some(2));

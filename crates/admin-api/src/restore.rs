@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreSummary {
+    /// The revision of the keys with which the backup was compared.
+    pub revision: i64,
     /// One entry for each kind of data that differs.
     pub changes: Vec<DataChanges>,
     /// What differs from the backup, and is not restored.
@@ -47,7 +49,7 @@ pub struct AffectedClient {
 pub struct RestoredKeys {
     pub written: u64,
     pub deleted: u64,
-    /// Keys that a client has written during the restore. They keep that newer value.
+    /// Keys that a client has changed since the summary. They keep that newer state.
     pub skipped: u64,
 }
 

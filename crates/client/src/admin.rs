@@ -148,13 +148,15 @@ impl Client {
         self.upload(&path, backup, on_progress).await?.json().map(Some)
     }
 
+    /// Leaves the keys alone that have changed after the revision `since`.
     pub async fn restore_keys(
         &self,
         backup: File,
         prefix: &str,
+        since: i64,
         on_progress: impl Fn(usize) + Send + 'static,
     ) -> Result<RestoredKeys> {
-        let path = format!("/admin/snapshot/keys?prefix={}", escape(prefix));
+        let path = format!("/admin/snapshot/keys?prefix={}&since={since}", escape(prefix));
         self.upload(&path, backup, on_progress).await?.json()
     }
 

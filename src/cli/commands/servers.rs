@@ -145,10 +145,12 @@ async fn remove(common: &CommonArgs, server: &str) -> Result {
 /// nothing: with another domain, it may be a typo, or a host of another cluster.
 async fn find_by_host<'a>(list: &'a ServerList, host: &str) -> Option<&'a str> {
     let named = |name: &str| list.servers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
-    let names = init::node_names(host);
-    let server = named(host).or_else(|| names.iter().find_map(|name| named(name)))?;
+    // A name needs no DNS, which may be down along with the server.
+    let server = init::node_names(host).iter().find_map(|name| named(name));
+    let server = server.filter(|_| named(host).is_none())?;
     let is_listed = list.join.iter().any(|it| host_of(it).eq_ignore_ascii_case(host));
-    let mut addresses = lookup_host((host, 0)).await.into_iter().flatten();
+    let address = host.split_once('=').map_or(host, |(_, ip)| ip);
+    let mut addresses = lookup_host((address, 0)).await.into_iter().flatten();
     let has_address = addresses.any(|it| it.ip().to_string() == host_of(&server.address));
     (is_listed || has_address).then_some(&server.name)
 }

@@ -144,8 +144,22 @@ fn the_clients_of_an_open_consul_are_named_until_remora_is_open_too() {
         follower.wait_for("following Consul");
         let settings = json!({ "enabled": true, "default_policy": policy });
         setup.remora.post("/admin/acl", settings.to_string()).unwrap();
-        assert_eq!(follower.stop().is_ok(), policy == "allow");
+        match (policy, follower.stop()) {
+            ("allow", report) => assert_has(&report.unwrap(), &["http.require_token"]),
+            (_, report) => assert_has(&report.unwrap_err(), &["the clients on consul"]),
+        }
     }
+
+    // etcd's authentication closes the keys, whatever the default policy.
+    for (path, body) in [
+        ("/admin/acl", json!({ "enabled": true, "default_policy": "allow" })),
+        ("/v3/auth/user/add", json!({ "name": "root", "password": "secret" })),
+        ("/v3/auth/user/grant", json!({ "user": "root", "role": "root" })),
+        ("/v3/auth/enable", json!({})),
+    ] {
+        assert_eq!(setup.remora.post(path, body.to_string()).unwrap().status, 200, "{path}");
+    }
+    assert_has(&import(&setup, &["--dry-run"]).unwrap_err(), &["the clients of Consul's keys"]);
 }
 
 #[test]

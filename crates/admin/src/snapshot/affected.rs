@@ -48,7 +48,7 @@ pub(super) fn apps(
         let names = |keys: Vec<&Key>| keys.into_iter().map(|key| key_name(key)).collect::<Names>();
         let mut effects =
             vec![("loses the keys", names(removed)), ("gets other values of", names(changed))];
-        effects.extend(policies.iter().flat_map(|it| lost_rights(before, after, it)));
+        effects.extend(policies.iter().flat_map(|it| changed_rights(before, after, it)));
         for (effect, names) in effects.into_iter().filter(|(_, names)| names.count > 0) {
             let client = format!("{name} on {hosts}");
             affected.push(AffectedClient { client, effect: format!("{effect} {names}") });
@@ -92,12 +92,12 @@ fn may_read(state: &State, policies: &[AclId], key: &Key) -> bool {
     state.acl().policies_read(policies, &KeyRange::one(key.clone()))
 }
 
-/// Returns the services and keys that an agent with these policies can read only before the restore.
-fn lost_rights(
+/// Returns which of an agent's policies change, and the services and keys that it can then no longer read.
+fn changed_rights(
     before: &State,
     after: &State,
     policies: &Arc<[AclId]>,
-) -> [(&'static str, Names); 2] {
+) -> [(&'static str, Names); 3] {
     let [old, new] = [before, after].map(|it| it.acl().catalog_rights(policies, Role::Edge));
     // A service may have no instance at this moment.
     let named = names_in_rules(before, policies, Resource::Service).into_iter();
@@ -108,8 +108,11 @@ fn lost_rights(
     let services: BTreeSet<String> = registered.chain(named).filter(is_lost).collect();
 
     let text = |state: &State, id: &AclId| state.acl().policy(*id).map(|it| it.text.clone());
+    let changed = policies.iter().filter(|id| text(before, id) != text(after, id));
+    let changed: Names =
+        changed.filter_map(|id| Some(after.acl().policy(*id)?.name.to_string())).collect();
     let mut keys = BTreeSet::new();
-    if policies.iter().any(|id| text(before, id) != text(after, id)) {
+    if changed.count > 0 {
         for prefix in names_in_rules(before, policies, Resource::Key) {
             let named = after.keys_with_prefix(&prefix).map(|(key, _)| key);
             let lost =
@@ -118,6 +121,7 @@ fn lost_rights(
         }
     }
     [
+        ("gets the former rules of policy", changed),
         ("may no longer look up", services.into_iter().collect()),
         ("may no longer read", keys.into_iter().collect()),
     ]

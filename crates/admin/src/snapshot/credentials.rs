@@ -7,8 +7,16 @@ use remora_access::{ANONYMOUS, AclToken, DefaultPolicy, MANAGEMENT, User};
 use remora_admin_api::{AffectedClient, Names};
 use remora_state::State;
 
-/// What a token or user has, such as `policy web`, each with a text that changes with its rules.
-type Grants = BTreeMap<String, String>;
+/// What a token or user has, such as `policy web`, each with its content.
+type Grants = BTreeMap<String, Grant>;
+
+#[derive(Default, PartialEq)]
+struct Grant {
+    /// The rules, if it is a policy.
+    rules: String,
+    /// All else that decides what it allows.
+    scope: String,
+}
 
 /// Returns the accessor, which commands take, and the description, which people recognize.
 pub(super) fn token_label(token: &AclToken) -> String {
@@ -28,26 +36,32 @@ fn counterpart<'a>(state: &'a State, token: &AclToken) -> Option<&'a Arc<AclToke
     known.filter(|it| !state.acl().has_expired(it))
 }
 
+fn scoped(scope: String) -> Grant {
+    Grant { scope, ..Grant::default() }
+}
+
 fn grants_of_token(state: &State, token: &AclToken) -> Grants {
     let roles = token.roles.iter().filter_map(|id| state.acl().role(*id));
     let mut grants = Grants::new();
     for links in roles.map(|role| &role.links).chain([&token.links]) {
         for policy in links.policies.iter().filter_map(|id| state.acl().policy(*id)) {
-            let rules = format!("{}{:?}", policy.text, policy.datacenters);
-            grants.insert(format!("policy {}", policy.name), rules);
+            let grant =
+                Grant { rules: policy.text.to_string(), scope: policy.datacenters.join(" ") };
+            grants.insert(format!("policy {}", policy.name), grant);
         }
         for it in &links.services {
-            grants.insert(format!("service identity {}", it.name), it.datacenters.join(" "));
+            grants
+                .insert(format!("service identity {}", it.name), scoped(it.datacenters.join(" ")));
         }
         for it in &links.nodes {
-            grants.insert(format!("node identity {}", it.name), it.datacenter.clone());
+            grants.insert(format!("node identity {}", it.name), scoped(it.datacenter.clone()));
         }
     }
     grants
 }
 
 fn grants_of_user(state: &State, user: &User) -> Grants {
-    let rules = |role: &str| format!("{:?}", state.accounts().role(role));
+    let rules = |role: &str| scoped(format!("{:?}", state.accounts().role(role)));
     user.roles.iter().map(|role| (format!("role {role}"), rules(role))).collect()
 }
 
@@ -121,19 +135,34 @@ pub(super) fn revived(before: &State, after: &State) -> Vec<String> {
     });
     let grants = survivors(before, after).filter_map(|it| {
         let regained = only_in(&it.after, &it.before);
-        (regained.count > 0).then(|| format!("{regained} of {}", it.names.0))
+        if regained.count > 0 {
+            return Some(format!("{regained} of {}", it.names.0));
+        }
+        // A policy that it loses may deny something.
+        let rules = |grants: &Grants| grants.values().map(|it| it.rules.clone()).collect();
+        let loses_policy = only_in(&it.before, &it.after).count > 0;
+        let right =
+            loses_policy.then(|| regained_right(&rules(&it.before), &rules(&it.after)))??;
+        Some(format!("{right} of {}", it.names.0))
     });
     let policies = after.acl().policies().filter_map(|policy| {
         let current = before.acl().policy(policy.id).filter(|it| it.text != policy.text)?;
-        Some(format!("{} in policy {}", regained_right(&current.text, &policy.text)?, policy.name))
+        let [current, restored] = [current, policy].map(|it| BTreeSet::from([it.text.to_string()]));
+        Some(format!("{} in policy {}", regained_right(&current, &restored)?, policy.name))
     });
-    tokens.chain(methods).chain(rules).chain(users).chain(grants).chain(policies).collect()
+    let roles = after.accounts().roles().filter_map(|(name, role)| {
+        let current = &before.accounts().role(name)?.permissions;
+        let regains = role.permissions.iter().any(|it| !current.contains(it));
+        regains.then(|| format!("former permissions of etcd role {name}"))
+    });
+    let credentials = tokens.chain(methods).chain(rules).chain(users);
+    credentials.chain(grants).chain(policies).chain(roles).collect()
 }
 
-/// Describes one right that only the restored rules of a policy grant.
-fn regained_right(current: &str, restored: &str) -> Option<String> {
-    let [current, restored] = [current, restored]
-        .map(|text| remora_access::Grants::in_remora(&BTreeSet::from([text.to_owned()]), false));
+/// Describes one right that only the restored rules grant.
+fn regained_right(current: &BTreeSet<String>, restored: &BTreeSet<String>) -> Option<String> {
+    let [current, restored] =
+        [current, restored].map(|it| remora_access::Grants::in_remora(it, false));
     let names = Vec::from_iter(restored.names().chain(current.names()));
     restored.excess(&[current], names.into_iter())
 }

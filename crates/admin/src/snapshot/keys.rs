@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use remora_admin_api::RestoredKeys;
 use remora_cluster::{AuthenticatedCaller, Cluster};
-use remora_model::limits;
+use remora_model::{Revision, limits};
 use remora_state::{Command, ConsulTxnOp, KeyOp, KeyPut, OpError, Outcome};
 
 use super::differences::{self, KeyChange, KeyChanges};
@@ -28,6 +28,8 @@ use crate::{AdminState, json};
 pub struct Params {
     /// Required, so that no mistake restores all keys.
     prefix: String,
+    /// The revision of the preview. By default, the one at which the request begins.
+    since: Option<Revision>,
     #[serde(rename = "token")]
     _token: Option<String>,
 }
@@ -36,15 +38,21 @@ pub async fn restore(
     parts: AdminState,
     Extension(limiter): Limiter,
     Extension(requester): Extension<AuthenticatedCaller>,
-    Query(Params { prefix, .. }): Query<Params>,
+    Query(Params { prefix, since, .. }): Query<Params>,
     body: Body,
 ) -> Result<Response> {
     let permit = admit(&parts, limiter)?;
-    let plan = Transition::with_upload(&parts, body, false, move |it| {
-        Ok((permit, plan(differences::keys(&it, Some(&prefix)))))
+    let since = since.unwrap_or_else(|| parts.cluster.snapshot().revision());
+    let plan = Transition::with_upload(&parts, body, false, move |transition| {
+        let mut changes = differences::keys(&transition, Some(&prefix));
+        let differing = changes.len();
+        // No summary has announced the loss of a later write.
+        changes.retain(|key, _| transition.before.key_changed(key) <= since);
+        let skipped = (differing - changes.len()) as u64;
+        Ok((permit, skipped, plan(changes)))
     });
-    let (_permit, transactions) = plan.await?;
-    let mut result = RestoredKeys::default();
+    let (_permit, skipped, transactions) = plan.await?;
+    let mut result = RestoredKeys { skipped, ..RestoredKeys::default() };
     for ops in transactions {
         commit(&parts.cluster, &requester, ops, &mut result).await.map_err(|why| {
             let done = result.written + result.deleted;

@@ -66,6 +66,7 @@ pub(super) fn summarize(
     }
     let keys = differences::keys(transition, prefix);
     let mut summary = RestoreSummary {
+        revision: before.revision(),
         changes: vec![differences::count_keys(&keys)],
         kept: Vec::from_iter(differences::kept_keys(transition, prefix, &keys)),
         revived: Vec::new(),

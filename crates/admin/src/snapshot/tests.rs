@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use remora_access::{AclCommand, AclTokenPut, DefaultPolicy, PasswordHash, SecretId, UserCommand};
+use remora_access::{
+    AclCommand, AclTokenPut, DefaultPolicy, Kind, PasswordHash, Permission, SecretId, UserCommand,
+};
 use remora_admin_api::{RestoreSummary, RestoredKeys};
 use remora_cluster::{AuthenticatedCaller, Cluster};
-use remora_model::{AclId, LeaseId, NodeId, limits};
+use remora_model::{AclId, KeyRange, LeaseId, NodeId, limits};
 use remora_state::{Command, Put, Safeguards, State};
 
 use super::upload::Transition;
@@ -30,12 +32,13 @@ fn transition(cluster: &Cluster, backup: &Arc<State>) -> Transition {
 }
 
 fn summary(cluster: &Cluster, backup: &Arc<State>, prefix: Option<&str>) -> RestoreSummary {
-    preview::summarize(
+    let summary = preview::summarize(
         &transition(cluster, backup),
         prefix,
         &BTreeMap::from([(NodeId(1), Vec::new())]),
     )
-    .unwrap()
+    .unwrap();
+    RestoreSummary { revision: 0, ..summary }
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,6 +56,11 @@ async fn every_revoked_credential_is_named() {
         let user = UserCommand::UserAdd { name: name.into(), hash: Some(hash("first")) };
         cluster.overtake(Command::Account(user));
     }
+    let range = KeyRange::one("a".into());
+    let permission = Permission { kind: Kind::Read, range: range.clone() };
+    cluster.overtake(Command::Account(UserCommand::RoleAdd("r".into())));
+    cluster
+        .overtake(Command::Account(UserCommand::GrantPermission { role: "r".into(), permission }));
     let backup = cluster.snapshot();
     assert_eq!(summary(&cluster, &backup, None), RestoreSummary::default());
 
@@ -62,8 +70,14 @@ async fn every_revoked_credential_is_named() {
     let change = UserCommand::ChangePassword { name: "changed".into(), hash: hash("second") };
     cluster.overtake(Command::Account(change));
     cluster.overtake(Command::Account(UserCommand::UserDelete("deleted".into())));
+    cluster.overtake(Command::Account(UserCommand::RevokePermission { role: "r".into(), range }));
     let tokens = ids.map(|id| format!("token {}", AclId(id)));
-    let users = ["the former password of etcd user changed", "etcd user deleted"].map(String::from);
+    let users = [
+        "the former password of etcd user changed",
+        "etcd user deleted",
+        "former permissions of etcd role r",
+    ]
+    .map(String::from);
     assert_eq!(summary(&cluster, &backup, None).revived, Vec::from_iter(tokens.chain(users)));
     assert_eq!(summary(&cluster, &backup, Some("")), RestoreSummary::default());
 }

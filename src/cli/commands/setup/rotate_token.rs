@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -79,7 +80,9 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     let current =
         configs.iter().filter(|(_, config)| members.iter().any(|it| config["node"] == *it.name));
     let installs = current.map(|(dir, config)| {
-        install_commands(dir, config["http"]["hosts"][0].as_str().unwrap_or("HOST"))
+        // The name of a server with an IP address may not resolve.
+        let ip = config["cluster"]["advertise"].as_str().filter(|it| it.parse::<IpAddr>().is_ok());
+        install_commands(dir, ip.or(config["http"]["hosts"][0].as_str()).unwrap_or("HOST"))
     });
     output::print(&format!(
         "wrote the new token to {}. Source admin/env again, save a backup, and install it on one \

@@ -160,7 +160,7 @@ pub(super) async fn run(args: &Args) -> Result {
 
 fn report_keys(RestoredKeys { written, deleted, skipped }: RestoredKeys, name: &str) -> Result {
     if skipped > 0 {
-        note!("kept the newer state of {}, written during the restore", count(skipped, "key"));
+        note!("kept the newer state of {}, changed since the summary", count(skipped, "key"));
     }
     output::print(&format!("restored the keys of {name}: {written} written, {deleted} deleted"))
 }
@@ -204,24 +204,29 @@ async fn attempt_restore(api: &Client, args: &Args, upload: &Upload) -> Result<A
         Err(error) if error.is_refusal() => return Ok(Attempt::Answered(None, Err(error).into())),
         servers => servers?,
     };
-    match preview(api, args, upload).await {
+    let changes = match preview(api, args, upload).await {
+        // In a disaster, the lack of a summary must not prevent the restore of everything.
+        Err(failure) if args.key_prefix().is_none() => {
+            let why = error_message(&failure.error);
+            note!(
+                "remora: warning: cannot show what the restore changes, such as revoked tokens that \
+                 return: {why}"
+            );
+            None
+        }
+        changes => Some(changes?),
+    };
+    if let Some(changes) = &changes {
         // Standard output keeps its one line, which scripts read.
-        Ok(changes) => note!("{}\n", summary::format(&changes)),
-        Err(failure) if args.key_prefix().is_some() => return Err(failure),
-        // In a disaster, the lack of a summary must not prevent the restore.
-        Err(failure) => note!(
-            "remora: warning: cannot show what the restore changes, such as revoked tokens that \
-             return: {}",
-            error_message(&failure.error)
-        ),
+        note!("{}\n", summary::format(changes));
     }
     // Verifying and comparing a large backup takes minutes, in which clients may have written.
     if let Some(kind) = check_cluster(api, args).await? {
         return Ok(Attempt::Skipped(kind));
     }
-    if let Some(prefix) = args.key_prefix() {
+    if let Some((prefix, changes)) = args.key_prefix().zip(changes) {
         let (body, on_progress) = upload.start("restoring")?;
-        let restored = api.restore_keys(body, prefix, on_progress).await;
+        let restored = api.restore_keys(body, prefix, changes.revision, on_progress).await;
         return Ok(Attempt::Answered(None, restored.map(Restored::Keys).into()));
     }
     let before = access::fetch(api).await;

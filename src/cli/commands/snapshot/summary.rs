@@ -47,7 +47,7 @@ pub(super) fn of_import(import: &ImportSummary, had_users: bool) -> RestoreSumma
 }
 
 pub(super) fn format(summary: &RestoreSummary) -> String {
-    let RestoreSummary { changes, kept, revived, affected } = summary;
+    let RestoreSummary { changes, kept, revived, affected, .. } = summary;
     let counts = changes.iter().map(|DataChanges { kind, added, changed, removed }| {
         [
             kind.clone(),

@@ -102,7 +102,19 @@ pub(in crate::consul) async fn report_lost_access(
         report.omit(omitted::ACCESS, "tokens that list keys", why);
     }
     let is_open = field(agent, "/DebugConfig/ACLsEnabled") == false || allows_by_default(agent);
-    if !is_open || !ours.enabled || ours.default_policy == "allow" {
+    if is_open && target.api.caller().await?.users {
+        let why = "Consul allows clients without a token, and etcd's authentication denies them \
+                   Remora's keys: give them tokens, or run `etcdctl auth disable` for the move";
+        report.omit(omitted::ACCESS, "the clients of Consul's keys", why);
+    }
+    if !is_open || !ours.enabled {
+        return Ok(());
+    }
+    if ours.default_policy == "allow" {
+        report.note(
+            "Servers with `http.require_token`, as of `remora init`, still reject clients on other \
+             hosts that have no token: point those at an edge, or disable that setting for the move.",
+        );
         return Ok(());
     }
     if has_tokens {
