@@ -28,7 +28,8 @@ async fn a_restore_replaces_everything_or_nothing() {
     let api = Api::new();
     api.put("/v1/kv/before", "x").await;
     let saved = save(&api, "/v1/snapshot").await;
-    assert_eq!(save(&api, "/v1/snapshot?stale").await, saved);
+    // The files differ, because the second has the time of the first.
+    let stale = save(&api, "/v1/snapshot?stale").await;
     api.put("/v1/kv/after", "x").await;
     api.delete("/v1/kv/before").await;
     let index = api.get("/v1/kv/after").await.index();
@@ -53,6 +54,12 @@ async fn a_restore_replaces_everything_or_nothing() {
     assert_eq!((answered.status, answered.body.as_str()), (200, ""));
     let woken = timeout(Duration::from_secs(10), waiting).await.expect("at once").expect("told");
     assert!(woken.index() > index, "{woken:?}");
+    assert_eq!(api.get("/v1/kv/before").await.status, 200);
+    assert_eq!(api.get("/v1/kv/after").await.status, 404);
+
+    api.put("/v1/kv/after", "x").await;
+    api.delete("/v1/kv/before").await;
+    assert_eq!(api.put("/v1/snapshot", stale).await.status, 200);
     assert_eq!(api.get("/v1/kv/before").await.status, 200);
     assert_eq!(api.get("/v1/kv/after").await.status, 404);
 }
