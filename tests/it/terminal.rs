@@ -184,7 +184,7 @@ fn long_commands_show_progress_in_a_terminal() {
     let imported = run_ok(&server, "python3 in_terminal.py -- remora kv import keys");
     assert!(imported.contains("importing: 100 %, 1 of 1 keys"), "{imported:?}");
     let quiet = run_ok(&server, "remora snapshot restore backup 2>&1");
-    assert!(quiet.starts_with("restored backup"), "{quiet:?}");
+    assert!(quiet.starts_with("The restore changes no data.\n\nrestored backup"), "{quiet:?}");
 }
 
 #[test]
