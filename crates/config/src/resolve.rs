@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use remora_cluster::ConfiguredRole;
 use remora_identity::Lifetimes;
-use remora_model::{NAMESPACE_META, Namespace, NodeName, SortedMap, limits};
+use remora_model::{DEFAULT_PEER_PORT, NAMESPACE_META, Namespace, NodeName, SortedMap, limits};
 use remora_raft::LogSizes;
 use remora_state::{DEFAULT_DATACENTER, Extent, LEVEL, OwnDatacenter, Settings};
 use remora_telemetry::Tracer;
@@ -36,7 +36,7 @@ use super::value_types::{Advertise, HttpListen, Listen};
 
 /// The default address for other agents. It is on all interfaces, because each peer has to
 /// authenticate with a certificate of the cluster.
-const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8300);
+const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), DEFAULT_PEER_PORT);
 const PRESENCE_TTL: Duration = Duration::from_secs(5);
 /// Kubernetes restarts a crashed app, and its Service may notice that before a regular check does. So
 /// for this long, the app's sidecar probes often, and those of its callers wait for the result.

@@ -41,7 +41,7 @@ pub use json_size::{JsonSize, JsonTooLarge, check_json_size, check_json_tree};
 pub use key_path::{KeyListing, KeyPath, KeySource, NamedKey, PathDialect, shell_variable_name};
 pub use lock_key::{lease_of_lock_key, lock_key};
 pub use log_mark::LogMark;
-pub use member::{Member, Role, ServerFault};
+pub use member::{DEFAULT_PEER_PORT, Member, Role, ServerFault};
 pub use name::{Folded, NameError, NodeName, fold, validate_service_name};
 pub use namespace::{NAMESPACE_META, Namespace, SERVERS};
 pub use nanoseconds::{nanos, unix_nanos};

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeId, NodeName};
 
+/// The port on which agents listen for each other, unless an address has another.
+pub const DEFAULT_PEER_PORT: u16 = 8300;
+
 /// The role of an agent. Whether a server votes is decided by Raft's membership, not by this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use anyhow::Context as _;
 
 use remora_config::{File, Flags, HttpListen, Listen};
+use remora_model::DEFAULT_PEER_PORT;
 use remora_telemetry::Output;
 
 use super::agent::{LogArgs, add_flag_hint};
@@ -31,7 +32,6 @@ pub(in crate::cli) struct Args {
 const HTTP: u16 = 8500;
 const ETCD: u16 = 2379;
 const DNS: u16 = 8600;
-const PEER: u16 = 8300;
 /// Number of following ports to try if a default port is in use.
 const FALLBACK_PORTS: u16 = 100;
 
@@ -70,7 +70,7 @@ impl Args {
             given => given.to_vec(),
         };
         let dns = self.dns.unwrap_or_else(|| ports.free(DNS));
-        let bind = self.bind.unwrap_or_else(|| ports.free(PEER));
+        let bind = self.bind.unwrap_or_else(|| ports.free(DEFAULT_PEER_PORT));
         ports.held.clear();
         let http = http.into_iter().map(|listen| HttpListen::Plain(listen.0)).collect();
         (ports, Flags { http, dns: vec![dns], bind: Some(bind), ..Flags::default() })

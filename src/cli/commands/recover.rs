@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use remora_cluster::ForceRecovery;
 use remora_identity::CertificateAuthority;
+use remora_model::DEFAULT_PEER_PORT;
 use remora_state::{BackupHead, State};
 use remora_text::units::count;
 
@@ -20,7 +21,6 @@ use crate::cli::console::output;
 use crate::cli::{CliError, Result, data_dir_owner};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-const PEER_PORT: u16 = 8300;
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -156,9 +156,9 @@ async fn require_no_server(state: &State, further: &[String]) -> anyhow::Result<
 /// Adds the default port to a host, as `cluster.join` does.
 fn with_port(address: &str) -> String {
     match address.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(ip) => SocketAddr::new(ip, PEER_PORT).to_string(),
+        Ok(ip) => SocketAddr::new(ip, DEFAULT_PEER_PORT).to_string(),
         Err(_) if address.contains(':') => address.to_owned(),
-        Err(_) => format!("{address}:{PEER_PORT}"),
+        Err(_) => format!("{address}:{DEFAULT_PEER_PORT}"),
     }
 }
 

@@ -15,13 +15,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, process};
-use remora_model::limits;
+use remora_model::{DEFAULT_PEER_PORT, limits};
 use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 use remora_text::errors::os_error_text;
 
 /// Marks an entry of `cluster.join` as a command, as in Nomad's `retry_join`.
 pub const JOIN_COMMAND_PREFIX: &str = "exec=";
-const DEFAULT_PORT: u16 = 8300;
 /// How long a result is reused. It doubles while the command is needed all the time, as during an
 /// outage of the servers: the APIs of clouds limit the rate of all hosts together.
 const REUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
@@ -161,14 +160,14 @@ fn parse(output: &str) -> Output {
 
 fn with_port(word: &str) -> Result<String, CommandError> {
     if let Ok(ip) = word.trim_matches(['[', ']']).parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, DEFAULT_PORT).to_string());
+        return Ok(SocketAddr::new(ip, DEFAULT_PEER_PORT).to_string());
     }
     if word.parse::<SocketAddr>().is_ok() {
         return Ok(word.to_owned());
     }
     let (host, port) = match word.split_once(':') {
         Some((host, port)) => (host, port.parse().ok()),
-        None => (word, Some(DEFAULT_PORT)),
+        None => (word, Some(DEFAULT_PEER_PORT)),
     };
     let is_host = !host.is_empty()
         && host.chars().all(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '.' | '_'));

@@ -4,16 +4,13 @@ use http::StatusCode;
 
 use remora_cluster::{AdminRequest, ProbeResult};
 use remora_lifecycle::ControlRequest;
-use remora_model::Role;
+use remora_model::{DEFAULT_PEER_PORT, Role};
 use remora_state::{CatalogOp, Command};
 
 use crate::http::error::ConsulError;
 use crate::http::response;
 use crate::operator::failed;
 use crate::request::{ConsulRequest, HttpResult};
-
-/// The port on which agents listen for each other, for addresses without a port.
-const DEFAULT_PEER_PORT: u16 = 8300;
 
 /// Handles `leave` and `reload`.
 pub async fn send(call: &ConsulRequest<'_>, order: ControlRequest) -> HttpResult {
