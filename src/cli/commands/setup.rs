@@ -20,8 +20,15 @@ use tempfile::NamedTempFile;
 use remora_lifecycle::disk::{create_dir_durably, sync_parent};
 use remora_text::shell;
 
+// The files in the directory of a host.
 const CONFIG: &str = "remora.yaml";
+const INSTALLER: &str = "install";
 const JOIN_TOKEN: &str = "join-token";
+const TEMPLATES: &str = "templates";
+/// Only the directory of an app has this file.
+const CLUSTER_ID: &str = "cluster-id";
+/// Lists the directories of an app's rendered files, one on each line.
+const DIRECTORIES: &str = "directories";
 
 fn create_dir(dir: &Path) -> Result<()> {
     create_dir_durably(dir, 0o700).with_context(|| format!("cannot create {}", dir.display()))
@@ -38,7 +45,7 @@ fn write(dir: &Path, name: &str, contents: impl AsRef<[u8]>) -> Result<()> {
 }
 
 fn write_installer(dir: &Path) -> Result<()> {
-    write_with_mode(dir, "install", include_bytes!("setup/install.sh"), 0o700)
+    write_with_mode(dir, INSTALLER, include_bytes!("setup/install.sh"), 0o700)
 }
 
 fn write_with_mode(dir: &Path, name: &str, contents: &[u8], mode: u32) -> Result<()> {

@@ -15,6 +15,12 @@ for arguments in --froce '--force extra' --remove --restore '--restore missing';
     ssh $host "app-web/install $arguments; [ \$? = 2 ]"
 done
 fails 'directory of a server' deploy app-web $host --restore /etc/hostname
+on $host 'ln -s /etc/remora linked; mkdir project; install -m 0644 app-web/remora.yaml project/'
+for dir in /etc/remora linked /etc; do
+    fails 'holds the installed files' ssh $host remora install --dir $dir
+done
+fails 'has no file `install`' ssh $host remora install --dir project
+on $host 'runuser -u remora -- test -r /etc/remora/join-token; [ "$(stat -c %a project/remora.yaml)" = 644 ]'
 fails 'has that app' deploy app-web $host --remove web
 echo '{ service: "api:8080/", keys: [api/], template: ["api.j2:/etc/api/api.conf"] }' >api.yaml
 echo '{{ key("api/size") }}' >api.j2

@@ -17,7 +17,10 @@ use remora_identity::{JoinToken, digest_of};
 use remora_model::{Role, host_of, limits};
 
 use super::app_plan::{Description, Plan};
-use super::{CONFIG, JOIN_TOKEN, install_commands, write, write_installer};
+use super::{
+    CLUSTER_ID, CONFIG, DIRECTORIES, JOIN_TOKEN, TEMPLATES, install_commands, write,
+    write_installer,
+};
 use crate::cli::commands::acl::presets::policy;
 use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
@@ -108,10 +111,10 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         output::print(&format!("created join token {}", created.id))?;
     }
     for (file, contents) in &plan.sources {
-        write(&dir.join("templates"), file, contents)?;
+        write(&dir.join(TEMPLATES), file, contents)?;
     }
-    write(&dir, "cluster-id", format!("{}\n", status.cluster_id))?;
-    write(&dir, "directories", String::from_iter(plan.directories))?;
+    write(&dir, CLUSTER_ID, format!("{}\n", status.cluster_id))?;
+    write(&dir, DIRECTORIES, String::from_iter(plan.directories))?;
     write_config(&dir, &config)?;
     output::print(&format!(
         "wrote {}. Install it on each host of the app:\n{}",

@@ -15,6 +15,7 @@ use remora_lifecycle::disk::{create_dir_durably, sync_parent};
 use remora_model::{NodeName, limits};
 use remora_text::shell::quote;
 
+use super::cluster_dir::CA_KEY;
 use super::{CONFIG, JOIN_TOKEN, install_commands, write, write_installer};
 use crate::cli::connection::CONTROL_SOCKET;
 use crate::cli::console::output;
@@ -158,7 +159,7 @@ fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
         write(&dir, CONFIG, config(args, server))?;
         write(&dir, JOIN_TOKEN, format!("{}\n", *join_token))?;
         write(&dir, MANAGEMENT_TOKEN, &management_token)?;
-        write(&dir, "api-ca.key", authority.key_pem()?)?;
+        write(&dir, CA_KEY, authority.key_pem()?)?;
         write_installer(&dir)?;
     }
     let admin = root.join(ADMIN);

@@ -17,8 +17,9 @@ use std::path::{self, PathBuf};
 use anyhow::{Context as _, anyhow};
 use rustix::process::geteuid;
 
-use remora_lifecycle::subject;
-
+use super::JOIN_TOKEN;
+use super::cluster_dir::CA_KEY;
+use super::init::MANAGEMENT_TOKEN;
 use crate::cli::console::output;
 use crate::cli::{CliError, Result};
 use agent::{Activation, Agent};
@@ -30,7 +31,7 @@ const ETC: &str = "/etc/remora";
 const DATA: &str = "/var/lib/remora";
 /// The user and group of the packaged agent.
 const USER: &str = "remora";
-const SECRETS: [&str; 3] = ["join-token", "management-token", "api-ca.key"];
+const SECRETS: [&str; 3] = [JOIN_TOKEN, MANAGEMENT_TOKEN, CA_KEY];
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -91,7 +92,7 @@ async fn install(config: &HostConfig, installed: &HostConfig) -> Result {
     let is_due = !was_running
         || previous.is_some()
         || files::needs_restart()
-        || agent.entry(subject::CONFIG).await.is_some();
+        || !agent.has_applied_config().await;
     let mut activation = Activation::Restart;
     if is_due {
         activation = match agent.activate().await {
@@ -104,15 +105,17 @@ async fn install(config: &HostConfig, installed: &HostConfig) -> Result {
     }
 
     let outcome = agent.await_outcome().await;
-    if let Outcome::Failed(why) = &outcome {
-        let activation = if agent::is_running() { activation } else { Activation::Restart };
-        return Err(roll_back(&agent, previous, activation, why).await);
+    if !matches!(outcome, Outcome::Failed(_)) {
+        Previous::discard()?;
     }
-    Previous::discard()?;
     let result = if is_due { "installed" } else { "unchanged" };
     let incomplete = |why: &str| Err(anyhow!("the files are installed, but {why}").into());
     match outcome {
-        Outcome::Pending(why) | Outcome::Failed(why) => incomplete(&why),
+        Outcome::Failed(why) => {
+            let activation = if agent::is_running() { activation } else { Activation::Restart };
+            Err(roll_back(&agent, previous, activation, &why).await)
+        }
+        Outcome::Pending(why) => incomplete(&why),
         Outcome::Bootstrapping => {
             output::print(&format!("{result}; this server waits for the others"))
         }

@@ -8,7 +8,6 @@ use tokio::time::sleep;
 
 use remora_admin_api::{AgentStatus, BoardEntry};
 use remora_client::{Client, Probe};
-use remora_lifecycle::subject;
 use remora_text::errors::error_message;
 
 use super::readiness::{self, Outcome};
@@ -75,6 +74,10 @@ impl Agent {
         self.status().await?.board?.into_iter().find(|entry| entry.subject == subject)
     }
 
+    pub(super) async fn has_applied_config(&self) -> bool {
+        readiness::has_applied_config(self.status().await.as_ref())
+    }
+
     /// Reloads the agent if that suffices, and else restarts it. An error has the attempt that has failed.
     pub(super) async fn activate(&self) -> Result<Activation, (Activation, String)> {
         // A restart also retries a failed command at once.
@@ -85,8 +88,7 @@ impl Agent {
         if may_reload {
             let rejected = |error| format!("the agent has rejected the config: {error}");
             self.0.reload().await.map_err(|error| (Activation::Reload, rejected(error)))?;
-            let remainder = self.entry(subject::CONFIG).await;
-            if remainder.is_none_or(|entry| !entry.text.contains("needs a restart")) {
+            if self.has_applied_config().await {
                 return Ok(Activation::Reload);
             }
         }

@@ -10,15 +10,13 @@ use anyhow::{Context as _, Result, ensure};
 use remora_identity::DataDir;
 use remora_lifecycle::disk::RealDisk;
 
-use super::super::{CONFIG, read};
+use super::super::{CLUSTER_ID, CONFIG, INSTALLER, TEMPLATES, read};
 use super::config::HostConfig;
 use super::{Args, DATA, ETC, SECRETS, agent, files, polkit, system};
 use crate::cli::commands::check_config;
 
-/// Only the directory of an app has this file.
-const CLUSTER_ID: &str = "cluster-id";
-
 pub(super) fn check_all(args: &Args, config: &HostConfig, installed: &HostConfig) -> Result<()> {
+    check_directory()?;
     check_config().context("nothing was installed, because the config is invalid on this host")?;
     ensure!(
         polkit::rules(config).is_empty() || polkit::is_supported(),
@@ -39,12 +37,30 @@ pub(super) fn check_all(args: &Args, config: &HostConfig, installed: &HostConfig
     Ok(())
 }
 
+/// The installer makes the directory private, and advises deleting it. That suits no other directory
+/// than a generated one.
+fn check_directory() -> Result<()> {
+    let dir = std::env::current_dir()?;
+    ensure!(
+        !fs::canonicalize(ETC).is_ok_and(|etc| etc.starts_with(&dir)),
+        "--dir: {} holds the installed files. To apply an edit there, run `systemctl reload remora`",
+        dir.display()
+    );
+    ensure!(
+        Path::new(INSTALLER).is_file(),
+        "--dir: {} has no file `{INSTALLER}`. Specify a host's directory that `remora init`, \
+         `servers add` or `app` has written",
+        dir.display()
+    );
+    Ok(())
+}
+
 /// Checks the config with the directory's secrets and templates in place of the installed ones.
 fn check_config() -> Result<()> {
     let mut file = remora_config::load(Path::new(CONFIG))?;
     for (_, path) in file.paths() {
         let is_copied = |name: &&Path| {
-            name.starts_with(files::TEMPLATES) || SECRETS.iter().any(|it| Path::new(it) == *name)
+            name.starts_with(TEMPLATES) || SECRETS.iter().any(|it| Path::new(it) == *name)
         };
         if let Some(name) = path.strip_prefix(ETC).ok().filter(is_copied) {
             *path = Path::new(".").join(name);

@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-use super::super::{CONFIG, read};
+use super::super::{CONFIG, DIRECTORIES, TEMPLATES, read};
 use super::config::HostConfig;
 use super::{ETC, SECRETS, USER, system};
 
-pub(super) const TEMPLATES: &str = "templates";
 /// Exists from the change of a secret until the restart, because a reload reads no secrets.
 const RESTART_MARK: &str = "/etc/remora/.restart";
 /// The copy that a rollback returns to. It outlasts an interrupted run, whose files may be broken.
@@ -68,7 +67,7 @@ fn remove(path: &Path) -> Result<()> {
 
 /// Creates the directories of rendered files that `remora app` has listed.
 pub(super) fn create_directories() -> Result<()> {
-    for dir in read(Path::new("directories")).unwrap_or_default().lines() {
+    for dir in read(Path::new(DIRECTORIES)).unwrap_or_default().lines() {
         if !Path::new(dir).exists() {
             system::run("install", ["-d", "-o", USER, "-g", USER, "--", dir])?;
         }

@@ -1,6 +1,7 @@
 //! Decides from an agent's answers whether an installation has succeeded. Pure.
 
 use remora_admin_api::{AgentStatus, BoardEntry};
+use remora_lifecycle::subject;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -29,6 +30,12 @@ fn is_file(entry: &BoardEntry, level: &str) -> bool {
 
 pub(super) fn failed_files(status: &AgentStatus) -> Option<String> {
     describe(status, |entry| is_file(entry, "failed"))
+}
+
+/// Returns true if the agent confirms that it runs with all of the config that it has read last.
+pub(super) fn has_applied_config(status: Option<&AgentStatus>) -> bool {
+    let board = status.and_then(|status| status.board.as_ref());
+    board.is_some_and(|board| board.iter().all(|entry| entry.subject != subject::CONFIG))
 }
 
 /// `unready` is the reason why the agent's probes fail, if they do.
@@ -77,6 +84,21 @@ mod tests {
 
     use super::Outcome::*;
     use super::*;
+
+    #[test]
+    fn a_config_counts_as_applied_only_if_the_agent_says_so() {
+        let entry = |subject| json!({ "level": "warning", "subject": subject, "text": "" });
+        for (status, expected) in [
+            (json!({ "board": [] }), true),
+            (json!({ "board": [entry("dns/staleness")] }), true),
+            (json!({ "board": [entry(subject::CONFIG)] }), false),
+            (json!({}), false),
+            (json!(null), false),
+        ] {
+            let parsed: Option<AgentStatus> = serde_json::from_value(status.clone()).unwrap();
+            assert_eq!(has_applied_config(parsed.as_ref()), expected, "{status}");
+        }
+    }
 
     #[test]
     fn an_agent_is_ready_only_if_its_files_and_its_token_work() {
