@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use remora_access::{ANONYMOUS, AclToken, DefaultPolicy, MANAGEMENT, User};
+use remora_access::{ANONYMOUS, AclToken, DefaultPolicy, Grants, MANAGEMENT, User};
 use remora_admin_api::{AffectedClient, Names};
 use remora_state::State;
 
 /// What a token or user has, such as `policy web`, each with its content.
-type Grants = BTreeMap<String, Grant>;
+type Attachments = BTreeMap<String, Attachment>;
 
 #[derive(Default, PartialEq)]
-struct Grant {
+struct Attachment {
     /// The rules, if it is a policy.
     rules: String,
     /// All else that decides what it allows.
@@ -36,55 +36,55 @@ fn counterpart<'a>(state: &'a State, token: &AclToken) -> Option<&'a Arc<AclToke
     known.filter(|it| !state.acl().has_expired(it))
 }
 
-fn scoped(scope: String) -> Grant {
-    Grant { scope, ..Grant::default() }
+fn scoped(scope: String) -> Attachment {
+    Attachment { scope, ..Attachment::default() }
 }
 
-fn grants_of_token(state: &State, token: &AclToken) -> Grants {
+fn attachments_of_token(state: &State, token: &AclToken) -> Attachments {
     let roles = token.roles.iter().filter_map(|id| state.acl().role(*id));
-    let mut grants = Grants::new();
+    let mut attachments = Attachments::new();
     for links in roles.map(|role| &role.links).chain([&token.links]) {
         for policy in links.policies.iter().filter_map(|id| state.acl().policy(*id)) {
-            let grant =
-                Grant { rules: policy.text.to_string(), scope: policy.datacenters.join(" ") };
-            grants.insert(format!("policy {}", policy.name), grant);
+            let attachment =
+                Attachment { rules: policy.text.to_string(), scope: policy.datacenters.join(" ") };
+            attachments.insert(format!("policy {}", policy.name), attachment);
         }
         for it in &links.services {
-            grants
+            attachments
                 .insert(format!("service identity {}", it.name), scoped(it.datacenters.join(" ")));
         }
         for it in &links.nodes {
-            grants.insert(format!("node identity {}", it.name), scoped(it.datacenter.clone()));
+            attachments.insert(format!("node identity {}", it.name), scoped(it.datacenter.clone()));
         }
     }
-    grants
+    attachments
 }
 
-fn grants_of_user(state: &State, user: &User) -> Grants {
+fn attachments_of_user(state: &State, user: &User) -> Attachments {
     let rules = |role: &str| scoped(format!("{:?}", state.accounts().role(role)));
     user.roles.iter().map(|role| (format!("role {role}"), rules(role))).collect()
 }
 
-/// A token or user that is valid before and after the restore, with its grants at both times.
+/// A token or user that is valid before and after the restore, with its attachments at both times.
 struct Survivor {
     /// Its own name, and that of its clients.
     names: (String, String),
-    before: Grants,
-    after: Grants,
+    before: Attachments,
+    after: Attachments,
 }
 
 fn survivors<'a>(before: &'a State, after: &'a State) -> impl Iterator<Item = Survivor> {
     let tokens = valid_tokens(before).filter_map(|token| {
         Some(Survivor {
-            after: grants_of_token(after, counterpart(after, token)?),
-            before: grants_of_token(before, token),
+            after: attachments_of_token(after, counterpart(after, token)?),
+            before: attachments_of_token(before, token),
             names: (format!("token {}", token_label(token)), clients_of(before, token)),
         })
     });
     let users = before.accounts().users().filter_map(|(name, user)| {
         Some(Survivor {
-            after: grants_of_user(after, after.accounts().user(name)?),
-            before: grants_of_user(before, user),
+            after: attachments_of_user(after, after.accounts().user(name)?),
+            before: attachments_of_user(before, user),
             names: (format!("etcd user {name}"), format!("the clients of etcd user {name}")),
         })
     });
@@ -102,7 +102,7 @@ fn clients_of(state: &State, token: &AclToken) -> String {
 
 const WITHOUT_TOKEN: &str = "clients without a token";
 
-fn only_in(one: &Grants, other: &Grants) -> Names {
+fn only_in(one: &Attachments, other: &Attachments) -> Names {
     one.keys().filter(|name| !other.contains_key(*name)).cloned().collect()
 }
 
@@ -133,13 +133,14 @@ pub(super) fn revived(before: &State, after: &State) -> Vec<String> {
             Some(_) => has_old_password.then(|| format!("the former password of etcd user {name}")),
         }
     });
-    let grants = survivors(before, after).filter_map(|it| {
+    let attachments = survivors(before, after).filter_map(|it| {
         let regained = only_in(&it.after, &it.before);
         if regained.count > 0 {
             return Some(format!("{regained} of {}", it.names.0));
         }
         // A policy that it loses may deny something.
-        let rules = |grants: &Grants| grants.values().map(|it| it.rules.clone()).collect();
+        let rules =
+            |attachments: &Attachments| attachments.values().map(|it| it.rules.clone()).collect();
         let loses_policy = only_in(&it.before, &it.after).count > 0;
         let right =
             loses_policy.then(|| regained_right(&rules(&it.before), &rules(&it.after)))??;
@@ -156,13 +157,12 @@ pub(super) fn revived(before: &State, after: &State) -> Vec<String> {
         regains.then(|| format!("former permissions of etcd role {name}"))
     });
     let credentials = tokens.chain(methods).chain(rules).chain(users);
-    credentials.chain(grants).chain(policies).chain(roles).collect()
+    credentials.chain(attachments).chain(policies).chain(roles).collect()
 }
 
 /// Describes one right that only the restored rules grant.
 fn regained_right(current: &BTreeSet<String>, restored: &BTreeSet<String>) -> Option<String> {
-    let [current, restored] =
-        [current, restored].map(|it| remora_access::Grants::in_remora(it, false));
+    let [current, restored] = [current, restored].map(|it| Grants::in_remora(it, false));
     let names = Vec::from_iter(restored.names().chain(current.names()));
     restored.excess(&[current], names.into_iter())
 }
