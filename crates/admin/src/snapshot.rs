@@ -22,8 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use remora_admin_api::RestoreResponse;
 use remora_cluster::{
-    AdminError, AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored, UploadError,
-    unpack_upload,
+    AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored, UploadError, unpack_upload,
 };
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
@@ -74,7 +73,7 @@ pub async fn confirm(
     Extension(requester): Extension<AuthenticatedCaller>,
 ) -> Result<Response> {
     parts.cluster.require_server()?;
-    parts.cluster.record_backup(&requester).await.map_err(AdminError::from)?;
+    parts.cluster.record_backup(&requester).await?;
     Ok(json(&serde_json::json!({})))
 }
 

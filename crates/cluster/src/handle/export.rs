@@ -7,13 +7,13 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use remora_access::RequiredPermission;
 use remora_model::{Feature, Revision};
-use remora_state::{Command, KeyHash, State};
+use remora_state::{Command, KeyHash, Outcome, State};
 
 use super::{Cluster, Consistency};
 use crate::edge::export_client;
 use crate::membership::login::AuthenticatedCaller;
-use crate::peer::error::ProposeError;
 use crate::peer::export::{Backup, ExportError, ExportKind, Request};
+use crate::server::leader::admin::AdminError;
 
 impl Cluster {
     /// Runs `work`, which reads a whole state of this agent, within the limit on such reads.
@@ -72,11 +72,14 @@ impl Cluster {
     }
 
     /// Records that a backup has been saved now, if the cluster's feature level has that record.
-    pub async fn record_backup(&self, requester: &AuthenticatedCaller) -> Result<(), ProposeError> {
-        if self.snapshot().supports(Feature::BackupTime) {
-            self.propose_for(requester, Command::BackupSaved(self.unix_time().as_secs())).await?;
+    pub async fn record_backup(&self, requester: &AuthenticatedCaller) -> Result<(), AdminError> {
+        if !self.snapshot().supports(Feature::BackupTime) {
+            return Ok(());
         }
-        Ok(())
+        match self.propose_for(requester, Command::BackupSaved(self.unix_time().as_secs())).await? {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Makes a backup count as saved once its last piece is sent, for a client that does not confirm it.
@@ -101,5 +104,25 @@ impl Cluster {
     fn request(&self, requester: &AuthenticatedCaller, kind: ExportKind) -> Request {
         let seen = self.snapshot().applied().index;
         Request { kind, seen, caller: requester.sent.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use remora_access::{AclCommand, DefaultPolicy};
+    use remora_model::NodeName;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_record_that_the_log_refuses_is_an_error() {
+        let cluster = Cluster::solo(NodeName::new("n1").unwrap());
+        let anonymous = AuthenticatedCaller::nobody();
+        cluster.record_backup(&anonymous).await.unwrap();
+        assert!(cluster.snapshot().last_backup().is_some());
+
+        let enable = AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 };
+        cluster.propose(Command::Acl(enable)).await.unwrap();
+        assert!(matches!(cluster.record_backup(&anonymous).await, Err(AdminError::Refused(_))));
     }
 }
