@@ -417,7 +417,10 @@ def cells():
         rows[f"lowered-limit/{name}"] = (check_lowered_limit, table)
         for moment in ("start", "growth"):
             rows[f"small-edge/{name}/{moment}"] = (check_small_edge, name, moment)
-    rows |= {f"quota/restore-over/{it}": (check_restore_over_data, it) for it in (20, 40, 100)}
+    for percent in (0, 20, 40, 100):
+        rows[f"quota/restore-over/{percent}"] = (check_restore_over_data, percent)
+        for size in (256, 384, 1024):
+            rows[f"quota/restore-over/{percent}/rlimit-{size}"] = (check_restore_over_data, percent, size * MIB)
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),

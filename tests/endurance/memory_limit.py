@@ -23,6 +23,8 @@ ROOT = Path(__file__).parents[2]
 SERVER = 256 * MIB
 # For an agent that a cell does not test.
 AMPLE = 4096 * MIB
+# What docs/reference/capacity.md adds to a size for RLIMIT_DATA.
+RESERVED = 128 * MIB
 SAMPLE_INTERVAL = 0.02
 
 
@@ -89,11 +91,11 @@ class LimitedCluster(Cluster):
             self.mechanism = limit_cgroup(group, size)
             agent.set_limits = lambda: (group / "cgroup.procs").write_text(str(os.getpid()))
         except OSError:
-            self.limit_data_segment(agent, size)
+            self.limit_data_segment(agent, size + min(size, RESERVED))
         return agent
 
     def limit_data_segment(self, agent, size):
-        """Like `limit`, but uses RLIMIT_DATA even where a cgroup is available."""
+        """Sets RLIMIT_DATA to exactly this size, even where a cgroup is available."""
         self.mechanism = "RLIMIT_DATA"
         agent.set_limits = lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size))
         return agent

@@ -100,10 +100,14 @@ def check_values(cluster):
         cluster.remarks.append(f"restore: {other.summarize()}")
 
 
-def check_restore_over_data(cluster, percent):
+def check_restore_over_data(cluster, percent, data_limit=None):
     """A backup of a full server meets other data, which fills this share of the quota."""
-    server = cluster.start_server()
-    require(is_out_of_space(Filler(server, VALUES).grow(SERVER)), "no write was refused")
+    if data_limit:
+        cluster.limit_data_segment(cluster.add_servers(1)[0], data_limit)
+        [server] = cluster.start_servers()
+    else:
+        server = cluster.start_server()
+    require(is_out_of_space(Filler(server, VALUES).grow(data_limit or SERVER)), "no write was refused")
     backup = str(cluster.directory / "backup")
     require(server.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
     server.must("DELETE", "/v1/kv/k/1/?recurse")

@@ -63,10 +63,10 @@ impl Case {
     }
 }
 
-/// Returns an agent whose allocations fail beyond 512 MiB (`RLIMIT_DATA`).
+/// Returns an agent with 512 MiB. Its allocations fail beyond that and the 128 MiB that it may reserve.
 fn capped() -> AgentSpec {
     // Stacks count too, so the number of threads must not depend on the machine.
-    let before = "ulimit -d 524288 || exit 1\nexport TOKIO_WORKER_THREADS=4".to_owned();
+    let before = "ulimit -d 655360 || exit 1\nexport TOKIO_WORKER_THREADS=4".to_owned();
     AgentSpec { before, in_memory: true, ..AgentSpec::server("capped") }
 }
 

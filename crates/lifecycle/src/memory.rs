@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 
 use remora_model::limits;
 
-use limit::Usage;
 use pressure::Defragmentation;
 
 pub use copies::{Copies, CopyPermit};
@@ -286,19 +285,7 @@ impl MemoryBudget {
 
     /// Measures the resident memory now, which takes some microseconds.
     pub fn sample(&self) -> Pressure {
-        self.record_usage(&Usage::read())
-    }
-
-    /// Like `sample`, but under `RLIMIT_DATA` also counts memory that is reserved and unused, as that
-    /// limit does. The allocator keeps what it has reserved, so this suits only a lasting decision.
-    pub fn sample_reserved(&self) -> Pressure {
-        let usage = Usage::read();
-        let reserved = usage.data_segment().map(|(used, limit)| Pressure::of(used, limit));
-        self.record_usage(&usage).max(reserved.unwrap_or(Pressure::Normal))
-    }
-
-    fn record_usage(&self, usage: &Usage) -> Pressure {
-        self.totals.resident.store(usage.resident(), Relaxed);
+        self.totals.resident.store(limit::read_resident(), Relaxed);
         self.pressure()
     }
 

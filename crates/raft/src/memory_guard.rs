@@ -93,9 +93,7 @@ impl MemoryGuard {
         };
         // Below that size the cause is clients or a restore. They pass, and a stall lasts. The
         // memory is sampled now, because a replay outruns the periodic samples.
-        if usage.total() - usage.staged > safe_size
-            && memory::budget().sample_reserved() >= max_pressure
-        {
+        if usage.total() - usage.staged > safe_size && memory::budget().sample() >= max_pressure {
             return false;
         }
         usage.live() <= room && state.can_hold_staged(room, command.reads_staged())
@@ -104,9 +102,8 @@ impl MemoryGuard {
     /// Returns whether a starting server must stall before it replays the next batch of its log.
     pub(crate) fn must_stall_replay(&self) -> bool {
         // The buffers with which the log was opened take tens of MiB, so on a very small server
-        // even a state that is safe later may not fit now. `RLIMIT_DATA` also counts those that were
-        // freed, for as long as the allocator keeps them reserved.
-        !self.is_stalled() && memory::budget().sample_reserved() >= Pressure::Critical
+        // even a state that is safe later may not fit now.
+        !self.is_stalled() && memory::budget().sample() >= Pressure::Critical
     }
 
     /// Returns a decoder for a snapshot, which stops at what fits beside this state.

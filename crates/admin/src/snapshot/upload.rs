@@ -95,7 +95,7 @@ async fn decode(mut reader: BackupReader, bytes: Vec<u8>, resident: usize) -> Re
     let decoded = run_blocking(move || reader.push(&bytes).map(|()| reader)).await;
     let reader = decoded.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(invalid)?;
     let budget = memory::budget();
-    if budget.sample_reserved() >= Pressure::Full || budget.has_run_short_since(resident) {
+    if budget.sample() >= Pressure::Full || budget.has_run_short_since(resident) {
         let why = "this server has too little memory to hold the backup beside its data";
         return Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()));
     }

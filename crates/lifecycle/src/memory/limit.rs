@@ -7,6 +7,9 @@ use rustix::process::{Resource, getrlimit};
 
 /// Assumed on a system that reports no limit.
 const DEFAULT: u64 = 8 << 30;
+/// What `RLIMIT_DATA` counts beyond the resident memory: the untouched parts of the threads' stacks,
+/// and of the allocator's pages. A busy server has 70 to 110 MiB of those.
+const RESERVED: u64 = 128 << 20;
 
 /// Returns the least of `RLIMIT_DATA`, the limits of the cgroups and the machine's memory.
 pub(super) fn read_limit() -> usize {
@@ -15,33 +18,22 @@ pub(super) fn read_limit() -> usize {
     // A cgroup without a limit has `max`, which is no number.
     let read = |file: &PathBuf| read_to_string(file).ok()?.trim().parse::<u64>().ok();
     let machine = parse_size(&read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
-    let limits = files.iter().filter_map(read).chain(getrlimit(Resource::Data).current);
+    let data_limit = getrlimit(Resource::Data).current.map(within_data_limit);
+    let limits = files.iter().filter_map(read).chain(data_limit);
     let least = limits.fold(machine.unwrap_or(DEFAULT), u64::min);
     usize::try_from(least).unwrap_or(usize::MAX)
 }
 
-/// The memory that this process uses, from one read of `/proc/self/status`.
-pub(super) struct Usage {
-    status: String,
+/// Returns the resident memory that fits into this `RLIMIT_DATA`.
+fn within_data_limit(limit: u64) -> u64 {
+    // A small agent has also reserved less.
+    limit - RESERVED.min(limit / 2)
 }
 
-impl Usage {
-    pub(super) fn read() -> Usage {
-        Usage { status: read_to_string("/proc/self/status").unwrap_or_default() }
-    }
-
-    /// Returns the anonymous resident memory, or 0 if that is unknown. The kernel can reclaim the rest.
-    pub(super) fn resident(&self) -> usize {
-        let resident = parse_size(&self.status, "RssAnon:").unwrap_or_default();
-        usize::try_from(resident).unwrap_or(usize::MAX)
-    }
-
-    /// Returns the memory that counts against `RLIMIT_DATA`, and that limit, if the process has one.
-    pub(super) fn data_segment(&self) -> Option<(usize, usize)> {
-        let limit = getrlimit(Resource::Data).current?;
-        let used = parse_size(&self.status, "VmData:")?;
-        Some((usize::try_from(used).ok()?, usize::try_from(limit).ok()?))
-    }
+/// Returns the anonymous resident memory, or 0 if that is unknown. The kernel can reclaim the rest.
+pub(super) fn read_resident() -> usize {
+    let status = read_to_string("/proc/self/status").unwrap_or_default();
+    usize::try_from(parse_size(&status, "RssAnon:").unwrap_or_default()).unwrap_or(usize::MAX)
 }
 
 /// Returns the files with the limits of the process's cgroups and their parents, in both versions.
@@ -71,6 +63,12 @@ fn parse_size(table: &str, label: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_data_limit_leaves_room_for_reserved_memory() {
+        let usable = [64, 256, 384, 1024].map(|mebibytes| within_data_limit(mebibytes << 20) >> 20);
+        assert_eq!(usable, [32, 128, 256, 896]);
+    }
 
     #[test]
     fn the_limits_of_the_machine_and_of_parent_cgroups_are_found() {
