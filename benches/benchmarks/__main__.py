@@ -13,15 +13,17 @@ import importlib
 import os
 import resource
 import signal
+import subprocess
 import sys
 import textwrap
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from harness.fleet import Fleet
 from harness.tools import binary, check_program
 from harness.wait import Failure, exit_on_failure
 
-from benchmarks import load, rounds, tables
+from benchmarks import chart, load, rounds, tables
 from benchmarks.figures import Figures
 from benchmarks.rounds import Lineup
 from benchmarks.workloads import Case, Options, Run, Suite, select_cases
@@ -37,6 +39,8 @@ NAMES = [
     "lookup",
     "dns",
     "proxy",
+    "sidecar",
+    "counts",
     "disk",
     "expiry",
     "watches",
@@ -81,6 +85,12 @@ def parse_arguments() -> argparse.Namespace:
         help="a binary to measure; repeat it to compare several; default: $REMORA, or that of scripts/build",
     )
     parser.add_argument("--peers", metavar="LIST", help="only these peers, separated by commas, or `none`")
+    parser.add_argument(
+        "--chart",
+        type=Path,
+        metavar="FILE",
+        help="also measure the cases of the README's chart, and draw it as SVG for the last binary",
+    )
     for flag, default, meaning in (
         ("--rounds", MIN_ROUNDS, f"publish no figure of fewer than {MIN_ROUNDS}"),
         ("--seconds", 5, "the duration of a timed run"),
@@ -96,6 +106,10 @@ def parse_arguments() -> argparse.Namespace:
     arguments.peers = set(arguments.peers.split(",")) - {"none"} if arguments.peers else known
     if unknown := arguments.peers - known:
         parser.error(f"unknown peers: {', '.join(sorted(unknown))}; there are: {', '.join(sorted(known))}")
+    if arguments.chart:
+        arguments.suites = [*chart.selection(), *arguments.suites]
+        if missing := {row.peer for row in chart.ROWS} - arguments.peers:
+            parser.error(f"--chart also needs these peers: {', '.join(sorted(missing))}")
     if arguments.network > 255:
         parser.error("--network must be at most 255")
     return arguments
@@ -127,7 +141,7 @@ def line_up(case: Case, peers: set[str], binaries: Mapping[str, str]) -> Lineup:
     return rounds.against_peers([peer for peer in case.workload.peers if peer in peers], binaries)
 
 
-def run_suite(lineups: Mapping[Case, Lineup], arguments: argparse.Namespace, origin: str) -> str:
+def run_suite(lineups: Mapping[Case, Lineup], arguments: argparse.Namespace, origin: str) -> Mapping[Case, tables.Results]:
     options = Options(arguments.seconds, arguments.servers, arguments.value_bytes, arguments.write_rate, origin)
     results: dict[Case, dict[str, list[Figures]]] = {case: {} for case in lineups}
     for number, case, contender in rounds.interleave(lineups, arguments.rounds):
@@ -137,12 +151,17 @@ def run_suite(lineups: Mapping[Case, Lineup], arguments: argparse.Namespace, ori
             file=sys.stderr,
             flush=True,
         )
-        with Fleet(arguments.network, contender.binary) as processes:
+        with Fleet(arguments.network, contender.binary, case.workload.in_memory) as processes:
             figures = case.workload.measure(Run(contender, case.size, options, processes))
             processes.check_alive()
         print("; ".join(f"{m.name}: {value:,.{m.decimals}f}" for m, value in figures.items()), file=sys.stderr)
         results[case].setdefault(contender.name, []).append(figures)
-    return tables.format_tables([(case.name, lineup, results[case]) for case, lineup in lineups.items()])
+    return results
+
+
+def describe_run(program: str, count: int) -> str:
+    version = subprocess.check_output([program, "--version"], text=True).splitlines()[0]
+    return f"{version}, on {len(os.sched_getaffinity(0))} cores. Bars: the median of {count} rounds. Lines: their range."
 
 
 def main() -> None:
@@ -160,10 +179,16 @@ def main() -> None:
 
     if arguments.rounds < MIN_ROUNDS:
         print(f"Fewer than {MIN_ROUNDS} rounds: these figures are not for publication.\n")
+    measured: dict[tuple[str, str], tables.Results] = {}
     for argument, cases in selected.items():
         lineups = {case: line_up(case, arguments.peers, binaries) for case in cases}
-        report = run_suite(lineups, arguments, origin=next(iter(binaries.values())))
+        results = run_suite(lineups, arguments, origin=next(iter(binaries.values())))
+        measured |= {(argument.partition(":")[0], case.name): results[case] for case in cases}
+        report = tables.format_tables([(case.name, lineup, results[case]) for case, lineup in lineups.items()])
         print(f"## {argument}\n\nMedian (minimum to maximum). Rounds: {arguments.rounds}.\n\n{report}\n", flush=True)
+    if arguments.chart:
+        *_, (name, program) = binaries.items()
+        arguments.chart.write_text(chart.draw(measured, name, describe_run(program, arguments.rounds)))
 
 
 if __name__ == "__main__":

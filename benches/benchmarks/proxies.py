@@ -1,6 +1,7 @@
 """Starts the origins and the proxies of the suite `proxy`, with equivalent configurations."""
 
 import os
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from harness.fleet import Fleet
@@ -147,7 +148,7 @@ listen grpc
     return processes.spawn("haproxy", [*pin(True), "haproxy", "-db", "-f", processes.write("haproxy.cfg", config)], ip)
 
 
-def start_remora(processes: Fleet) -> Server:
+def start_remora(processes: Fleet, launcher: Sequence[str] = ()) -> Server:
     ip = processes.ip(PROXY)
     config = f"""
 services:
@@ -160,10 +161,11 @@ upstreams:
   - {{ service: origin2, listen: "{ip}:{PORTS["http2"]}", protocol: http }}
   - {{ service: origin3, listen: "{ip}:{PORTS["grpc"]}", protocol: http }}
 """
-    return processes.agent(PROXY, True, extra=config, launcher=[*pin(True), "env", "TOKIO_WORKER_THREADS=1"])
+    return processes.agent(PROXY, True, extra=config, launcher=[*pin(True), "env", "TOKIO_WORKER_THREADS=1", *launcher])
 
 
 def start_proxy(processes: Fleet, program: str) -> Server:
-    proxy = {"nginx": start_nginx, "haproxy": start_haproxy, "remora": start_remora}[program](processes)
+    starts: dict[str, Callable[[Fleet], Server]] = {"nginx": start_nginx, "haproxy": start_haproxy, "remora": start_remora}
+    proxy = starts[program](processes)
     await_greeting(proxy.ip)
     return proxy

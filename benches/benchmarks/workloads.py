@@ -61,6 +61,8 @@ class Workload:
     scale: int = 1
     # The programs of benches/ that it runs. They are built before anything is measured.
     benches: tuple[str, ...] = ()
+    # Whether the data directories are in memory instead of on a disk.
+    in_memory: bool = False
 
 
 Suite = Mapping[str, Workload]

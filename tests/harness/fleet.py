@@ -22,13 +22,13 @@ from harness.wait import wait_until
 class Fleet:
     """The processes of one run, on 127.NETWORK.0.0/16. They are killed at the end of the `with` block."""
 
-    def __init__(self, network: int, remora: str | None = None) -> None:
+    def __init__(self, network: int, remora: str | None = None, in_memory: bool = False) -> None:
         self.network = network
         self.remora = remora or binary()
         self.tokens = subprocess.check_output([self.remora, "join-token", "--offline"], text=True).split("\n")
-        # Not in /tmp, which may be in memory.
+        # Not in /tmp, which is in memory on some machines only.
         os.makedirs(f"{ROOT}/target", exist_ok=True)
-        self.dir = tempfile.mkdtemp(prefix="bench.", dir=f"{ROOT}/target")
+        self.dir = tempfile.mkdtemp(prefix="bench.", dir="/dev/shm" if in_memory else f"{ROOT}/target")
         self.running: list[Server] = []
 
     def __enter__(self) -> Self:
@@ -85,26 +85,29 @@ class Fleet:
         dns: bool = False,
         launcher: Sequence[str] = (),
         program: str | None = None,
+        name: str = "",
+        presence_ttl: str = "",
     ) -> Server:
         """Starts an agent. `join` holds the numbers of the agents that it joins. `launcher` precedes its command."""
         ip = self.ip(number)
-        name = f"agent-{number}"
+        name = name or f"agent-{number}"
+        ttl = f", presence_ttl: {presence_ttl}" if presence_ttl else ""
         role = f"data_dir: {self.dir}/{name}\nrole: server" if server else "role: edge"
         dns_address = f'"{ip}:8600"' if dns else ""
         seeds = ", ".join(f'"{self.ip(other)}:8300"' for other in join)
         config = self.write(
             f"{name}.yaml",
             f"node: {name}\n{role}\n"
-            f'cluster: {{ bind: "{ip}:8300", join: [{seeds}] }}\n'
+            f'cluster: {{ bind: "{ip}:8300", join: [{seeds}]{ttl} }}\n'
             f'http: {{ listen: ["{ip}:8500"] }}\ndns: {{ listen: [{dns_address}] }}\n{extra}\n',
         )
         arguments = [*launcher, program or self.remora, "agent", "-c", config, "--log", "warn"]
         return self.add(Server(arguments, ip, f"{self.dir}/{name}.log", self.tokens[0 if server else 1]))
 
-    def cluster(self, count: int, extra: str = "", dns: bool = False) -> list[Server]:
+    def cluster(self, count: int, extra: str = "", dns: bool = False, launcher: Sequence[str] = ()) -> list[Server]:
         """Starts servers, and waits until all are voters. The first one bootstraps the cluster."""
-        servers = [self.agent(0, True, extra=extra, dns=dns).wait_ready()]
-        servers += [self.agent(number, True, [0], extra, dns) for number in range(1, count)]
+        servers = [self.agent(0, True, extra=extra, dns=dns, launcher=launcher).wait_ready()]
+        servers += [self.agent(number, True, [0], extra, dns, launcher) for number in range(1, count)]
         wait_until("all servers vote", lambda: all(s.is_ready() and len(s.status()["voters"]) == count for s in servers))
         return servers
 

@@ -29,6 +29,7 @@ from benchmarks.workloads import Run, Suite, Workload
 
 PUT = json.dumps({"key": encode("bench"), "value": encode("x" * 64)}).encode()
 RETRY_SECONDS = 0.005
+OUTAGE = Metric("time without writes, ms")
 
 
 class Writer:
@@ -84,7 +85,7 @@ def measure(how: int, timeout: float, run: Run) -> Figures:
             stack.enter_context(load.background(writer.run))
         outages = [measure_outage(run, writers, how) * 1000 for _ in range(run.size)]
     return {
-        Metric("time without writes, ms"): statistics.median(outages),
+        OUTAGE: statistics.median(outages),
         Metric("the longest of a run, ms"): max(outages),
     }
 

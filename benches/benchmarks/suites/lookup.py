@@ -17,6 +17,7 @@ from benchmarks.load import NUMBER, Generator
 from benchmarks.workloads import Run, Suite, Workload
 
 CATALOG = Catalog(services=1000, per_service=3, nodes=30)
+HEALTH = load.http_request("GET", f"/v1/health/service/svc-{NUMBER}?passing", "", f'"Port":{PORT}')
 SETTLE_SECONDS = 3
 
 
@@ -30,8 +31,7 @@ def start(run: Run) -> Server:
 def measure_health(run: Run) -> Figures:
     server = start(run)
     resident = server.memory().resident
-    request = load.http_request("GET", f"/v1/health/service/svc-{NUMBER}?passing", "", f'"Port":{PORT}')
-    with load.connect(server, request, run.size, CATALOG.services) as connections:
+    with load.connect(server, HEALTH, run.size, CATALOG.services) as connections:
         return {**connections.measure([server], run.options.seconds), RESIDENT: resident}
 
 

@@ -32,6 +32,8 @@ from benchmarks.workloads import Run, Suite, Workload
 COOL_DOWN_SECONDS = 1
 TIMEOUT_SECONDS = 2
 MAX_CONNECTIONS = 2000
+GRPC_PATH = "/grpc.health.v1.Health/Check"
+GRPC_RESPONSE_BYTES = 7
 WRK_REPORT = """
 function done(summary, latency)
   local e = summary.errors
@@ -52,6 +54,12 @@ def start(run: Run, grpc: bool = False) -> Server:
 
 def count_sockets(pid: int) -> int:
     return sum(file.is_socket() for file in Path(f"/proc/{pid}/fd").iterdir() if int(file.name) > 2)
+
+
+def require_bodies(output: str, min_bytes: int) -> None:
+    """h2load ignores grpc-status, but a failed call has no message."""
+    data = re.search(r"\((\d+)\) data", output)
+    require(data and int(data[1]) >= min_bytes, f"{output}responses had no body")
 
 
 def run_h2load(
@@ -85,9 +93,7 @@ def run_h2load(
     rows = [[int(field) for field in line.split()[:3]] for line in log.read_text().splitlines()]
     require(all(status == 200 for _, status, _ in rows), f"{output}a status was not 200")
     require(all(micros < TIMEOUT_SECONDS * 1e6 for _, _, micros in rows), f"{output}a request timed out")
-    # h2load ignores grpc-status, but a failed call has no message.
-    data = re.search(r"\((\d+)\) data", output)
-    require(data and int(data[1]) >= len(rows) * body_bytes, f"{output}responses had no body")
+    require_bodies(output, len(rows) * body_bytes)
     latencies = [micros for sent, _, micros in rows if begin <= sent / 1e6 < end]
     require(latencies, f"{output}no request finished after the warm-up")
     return {
@@ -97,10 +103,14 @@ def run_h2load(
     }
 
 
-def measure_grpc(run: Run) -> Figures:
+def grpc_flags(run: Run) -> list[str]:
+    """Returns the flags with which h2load makes 8 calls at a time on each connection."""
     empty_message = run.fleet.write("empty", "\0" * 5)
-    flags = ["-m8", "-d", empty_message, "-H", "te: trailers", "-H", "content-type: application/grpc"]
-    return run_h2load(run, "grpc", 8, *flags, path="/grpc.health.v1.Health/Check", body_bytes=7)
+    return ["-m8", "-d", empty_message, "-H", "te: trailers", "-H", "content-type: application/grpc"]
+
+
+def measure_grpc(run: Run) -> Figures:
+    return run_h2load(run, "grpc", 8, *grpc_flags(run), path=GRPC_PATH, body_bytes=GRPC_RESPONSE_BYTES)
 
 
 def measure_connections(run: Run) -> Figures:
