@@ -316,7 +316,7 @@ impl<'x> Exchange<'x> {
             let next_frame = |cx: &mut Context<'_>| {
                 let frame = ready!(attempt.instance.peer().poll_frame(cx));
                 if is_grpc && let Ok(Frame::Trailers(fields)) = &frame {
-                    grpc_status = grpc::status(fields);
+                    grpc_status = grpc::status_in_trailers(fields);
                 }
                 Poll::Ready(frame)
             };

@@ -1,6 +1,7 @@
 //! Entry points for the fuzz targets in `fuzz/`.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::LazyLock;
 
 use bytes::BytesMut;
 
@@ -8,7 +9,9 @@ use crate::config::HashOn;
 use crate::listener::accept::proxy_header;
 use crate::message::Frame;
 use crate::message::body::{Body, Framing};
-use crate::message::head::{self, Hop, Request, ResponseContext};
+use crate::message::head::{self, Hop, Request, ResponseContext, Via};
+
+static VIA: LazyLock<Via> = LazyLock::new(|| Via::new("remora"));
 
 /// How the proxy finds the end of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +51,7 @@ pub fn forward_request(input: &[u8]) -> Option<ForwardedHead> {
 pub fn forward_response(request: &[u8], input: &[u8]) -> Option<ForwardedHead> {
     let (_, request) = parse_request(request)?;
     let context =
-        ResponseContext { request: &request, via: "remora", is_read: true, awaits_continue: false };
+        ResponseContext { request: &request, via: &VIA, is_read: true, awaits_continue: false };
     let (consumed, response) = head::response(input, context).ok()??;
     let body = match response.framing {
         Framing::Length(length) => BodyEnd::Length(length),
@@ -86,9 +89,9 @@ fn parse_request(input: &[u8]) -> Option<(usize, Request)> {
 fn hop(hash_on: Option<&HashOn>) -> Hop<'_> {
     Hop {
         client: Ipv4Addr::LOCALHOST.into(),
-        client_text: "127.0.0.1".into(),
+        client_text: http::HeaderValue::from_static("127.0.0.1"),
         service: "web",
-        via: "remora",
+        via: &VIA,
         is_secure: false,
         hash_on,
     }

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use h2::Reason;
 
-use head::{Head, Response};
+use head::{Response, Trailers};
 
 /// A piece of a body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(crate) enum Frame {
     /// The data that ends the message. It may be empty.
     Last(Bytes),
     /// The trailer fields, which end the message.
-    Trailers(Head),
+    Trailers(Trailers),
 }
 
 impl Frame {

@@ -11,8 +11,8 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use h2::Reason;
+use http::HeaderValue;
 use tokio::time::{Instant, timeout};
 
 use crate::balance::Policy;
@@ -21,7 +21,7 @@ use crate::exchange::transfer::Transfer;
 use crate::exchange::tunnel::Tunnel;
 use crate::exchange::{Attempt, Exchange, Stop};
 use crate::message::failure::Failure;
-use crate::message::head::{Head, Hop, Recipient, Request, Response, Version};
+use crate::message::head::{Hop, Recipient, Request, Response, Trailers, Version, to_value};
 use crate::message::repeatable::Repeatable;
 use crate::message::{Break, Client, Frame, grpc};
 use crate::policy::Outcome;
@@ -35,14 +35,14 @@ use retry_loop::{NoResponse, find_response};
 /// What all requests of one client connection share.
 pub(crate) struct Caller {
     pub addr: ClientAddr,
-    addr_text: Bytes,
+    addr_text: HeaderValue,
     is_secure: bool,
     private_pools: PrivatePools,
 }
 
 impl Caller {
     pub(crate) fn new(addr: ClientAddr, is_secure: bool) -> Caller {
-        let addr_text = addr.client.ip().to_canonical().to_string().into();
+        let addr_text = to_value(addr.client.ip().to_canonical().to_string());
         Caller { addr, addr_text, is_secure, private_pools: PrivatePools::default() }
     }
 
@@ -77,7 +77,7 @@ pub(crate) async fn forward(
     timer: &mut Timer,
 ) -> End {
     upstream.place_new_session(&mut request.key);
-    if upstream.config.retry_on.covers(request) {
+    if request.repeatable != Repeatable::Safe && upstream.config.retry_on.covers(request) {
         request.repeatable = Repeatable::Safe;
     }
     let request = &*request;
@@ -123,7 +123,7 @@ async fn send_failure(
 ) -> End {
     report.failure(failure, recipient.is_grpc);
     let (response, body) =
-        failure.response(&report.upstream.label, &report.upstream.via, recipient);
+        failure.response(&report.upstream.label, &report.upstream.via.name, recipient);
     let frame = response.has_body.then_some(Frame::Last(body));
     match client.push_head(response) {
         Ok(()) => send_last(report.upstream, frame, client).await,
@@ -247,9 +247,7 @@ async fn abort(
     // A lost connection is UNAVAILABLE, on which clients reconnect. A reset would be INTERNAL.
     report.grpc_status(grpc::name(grpc::UNAVAILABLE));
     let text = format!("remora: service {service}: the call to {instance} has ended: {reason}");
-    let mut trailers = Head::Text(Vec::new());
-    for (name, value) in grpc::status_fields(grpc::UNAVAILABLE, &text) {
-        trailers.push(name, value.as_bytes());
-    }
+    let fields = grpc::status_fields(grpc::UNAVAILABLE, &text);
+    let trailers = Trailers::new(fields.iter().map(|(name, value)| (*name, value.as_bytes())));
     send_last(exchange.upstream, Some(Frame::Trailers(trailers)), exchange.client).await
 }

@@ -30,6 +30,7 @@ use remora_model::{Endpoint, limits};
 use crate::balance::{LocalitySet, PrioritySet, RetryBudget, Tier, most_ejected};
 use crate::config;
 use crate::message::failure::Failure;
+use crate::message::head::Via;
 use crate::message::repeatable::Repeatable;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError, ConnectErrorKind, Connector};
 use crate::transport::stream::Stream;
@@ -49,8 +50,7 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 pub(crate) struct Upstream {
     pub config: config::UpstreamConfig,
     pub label: String,
-    /// The listener's name in `Via`.
-    pub via: String,
+    pub via: Via,
     pub meter: UpstreamMetrics,
     pub connector: Connector,
     /// Begins when the connections that still use this upstream are closed.
@@ -114,7 +114,7 @@ pub(crate) struct Preference {
 impl Upstream {
     pub(crate) fn new(
         config: config::UpstreamConfig,
-        via: String,
+        via: Via,
         meter: UpstreamMetrics,
         connector: Connector,
         cutoff: Shutdown,

@@ -10,7 +10,7 @@ use h2::{Reason, RecvStream, SendStream};
 
 use super::convert;
 use crate::message::failure::Failure;
-use crate::message::head::{Head, Request, Response, ResponseContext};
+use crate::message::head::{Head, Request, Response, ResponseContext, Trailers};
 use crate::message::{Break, Client, Frame, Peer};
 use crate::upstream::Upstream;
 use crate::upstream::http2::Lease;
@@ -137,7 +137,7 @@ impl Peer for Http2Peer {
                 if body.is_end_stream() { Frame::Last(data) } else { Frame::Data(data) }
             }
             None => match ready!(body.poll_trailers(cx))? {
-                Some(trailers) => Frame::Trailers(convert::from_trailers(trailers)),
+                Some(trailers) => Frame::Trailers(Trailers::from_http2(trailers)),
                 None => Frame::Last(Bytes::new()),
             },
         };
@@ -182,9 +182,7 @@ impl Peer for Http2Peer {
         let sent = match frame {
             Frame::Data(data) => stream.send_data(data, false),
             Frame::Last(data) => stream.send_data(data, true),
-            Frame::Trailers(fields) => {
-                stream.send_trailers(fields.into_map(false).ok_or(UNSENDABLE)?)
-            }
+            Frame::Trailers(fields) => stream.send_trailers(fields.into_map().ok_or(UNSENDABLE)?),
         };
         Poll::Ready(sent.map_err(|_| self.refusal(cx)))
     }

@@ -120,7 +120,10 @@ impl Session {
             }
             Some(Ok((request, responder))) => {
                 let (head, body) = request.into_parts();
-                tokio::spawn(self.clone().respond(head, Http2Peer::of_client(body, responder)));
+                // Boxed, because tokio would copy its 2 KB several times.
+                tokio::spawn(Box::pin(
+                    self.clone().respond(head, Http2Peer::of_client(body, responder)),
+                ));
                 true
             }
             Some(Err(error)) => {

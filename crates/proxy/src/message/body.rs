@@ -5,7 +5,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use remora_model::limits;
 
 use super::Frame;
-use super::head::{Head, end_to_end_trailers};
+use super::head::Trailers;
 
 /// Chunks below this size are copied, in bytes.
 const SMALL_CHUNK: usize = 4096;
@@ -100,10 +100,10 @@ impl Chunk {
                 Chunk::Trailers(scanned) => {
                     let Some(end) = find_trailers_end(input, scanned)? else { break };
                     *self = Chunk::Complete;
-                    let lines = end_to_end_trailers(&input.split_to(end)).ok_or(BadChunk)?;
-                    return Ok(Some(match lines.is_empty() {
-                        true => Frame::Last(lines.into()),
-                        false => Frame::Trailers(Head::Text(lines)),
+                    let trailers = Trailers::from_http1(&input.split_to(end)).ok_or(BadChunk)?;
+                    return Ok(Some(match trailers.size() {
+                        0 => Frame::Last(Bytes::new()),
+                        _ => Frame::Trailers(trailers),
                     }));
                 }
                 _ => {
@@ -170,7 +170,7 @@ mod tests {
                 match body.decode(&mut buffer)? {
                     Some(Frame::Data(data) | Frame::Last(data)) => content.extend(data),
                     Some(Frame::Trailers(lines)) => {
-                        content.extend([b"[", &*lines.text(), b"]"].concat())
+                        content.extend([b"[", &*lines.into_text(), b"]"].concat())
                     }
                     None => break,
                 }

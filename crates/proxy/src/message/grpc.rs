@@ -5,7 +5,7 @@ use h2::Reason;
 use remora_http::{GRPC_CODES, GRPC_STATUS, url};
 
 use super::failure::Failure;
-use super::head::Head;
+use super::head::{Head, Trailers};
 
 const CANCELLED: usize = 1;
 const DEADLINE_EXCEEDED: usize = 4;
@@ -24,9 +24,17 @@ pub(crate) fn name(code: usize) -> &'static str {
     GRPC_CODES.get(code).copied().unwrap_or("UNKNOWN")
 }
 
-/// Returns the name of the status in a head or in trailers, if they have one.
+/// Returns the name of the status in a head, if it has one.
 pub(crate) fn status(head: &Head) -> Option<&'static str> {
-    Some(name(str::from_utf8(head.get(GRPC_STATUS)?).ok()?.parse().ok()?))
+    parse_status(head.get(GRPC_STATUS)?)
+}
+
+pub(crate) fn status_in_trailers(trailers: &Trailers) -> Option<&'static str> {
+    parse_status(trailers.get(GRPC_STATUS)?)
+}
+
+fn parse_status(value: &[u8]) -> Option<&'static str> {
+    Some(name(str::from_utf8(value).ok()?.parse().ok()?))
 }
 
 pub(crate) fn code_of_failure(failure: &Failure) -> usize {

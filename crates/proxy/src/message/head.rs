@@ -6,19 +6,23 @@
 //! borrowed fields and write to a [`Head`], and one path serves all pairs of versions. A head is
 //! converted only if it changes its version.
 
+mod added;
 mod fields;
 mod request;
 mod response;
 mod rewrite;
 mod storage;
+mod trailers;
 
 use httparse::Header;
 
-pub(crate) use fields::{end_to_end_trailers, is_end_to_end_trailer};
+pub(crate) use added::{Via, to_value};
+pub(crate) use fields::to_map;
 pub(crate) use request::{Destination, Hop, Request, RequestLine, destination, request};
 pub(crate) use response::{Response, ResponseContext, StatusLine, response};
 pub use rewrite::is_reserved_header;
-pub(crate) use storage::{Head, Original};
+pub(crate) use storage::{Head, Http2Line, Original};
+pub(crate) use trailers::Trailers;
 
 /// The version of HTTP that a client or an instance uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,16 +41,6 @@ impl Version {
             [b'1'..=b'9'] => Some(Version::Http11),
             _ => None,
         }
-    }
-
-    /// Adds the `Via` field for a message that arrived in this version.
-    fn write_via(self, head: &mut Head, via: &str) {
-        let version: &[u8] = match self {
-            Version::Http10 => b"1.0 ",
-            Version::Http11 => b"1.1 ",
-            Version::Http2 => b"2.0 ",
-        };
-        head.push_joined("Via", &[version, via.as_bytes()]);
     }
 }
 

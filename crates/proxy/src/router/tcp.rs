@@ -17,7 +17,7 @@ use crate::upstream::{Preference, Upstream};
 /// Serves one client. If no instance can be reached, the client gets a reset instead of an orderly
 /// close, which it could take for an empty response.
 pub(crate) async fn serve(upstream: &Arc<Upstream>, client: Stream, addr: &ClientAddr) {
-    let key = hash_key::source(addr.client.ip(), &upstream.via);
+    let key = hash_key::source(addr.client.ip(), &upstream.via.name);
     match Box::pin(connect(upstream, addr, key)).await {
         Ok(tunnel) => tunnel.run(Socket::new(client)).await,
         Err(failure) => {

@@ -7,14 +7,16 @@ use remora_model::limits;
 use crate::message::Break;
 use crate::message::body::{Body, Framing};
 use crate::message::failure::Failure;
-use crate::message::head::{Hop, Request, Response, ResponseContext, Version, request, response};
+use crate::message::head::{
+    Hop, Request, Response, ResponseContext, Version, Via, request, response,
+};
 
 fn read(head: &str) -> Result<Request, Failure> {
     let hop = Hop {
         client: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),
-        client_text: "10.0.0.1".into(),
+        client_text: "10.0.0.1".parse().unwrap(),
         service: "api",
-        via: "here:1",
+        via: &Via::new("here:1"),
         is_secure: false,
         hash_on: None,
     };
@@ -26,8 +28,12 @@ fn read(head: &str) -> Result<Request, Failure> {
 /// Returns the response to a request. Both heads are given without their empty line.
 fn read_response(request_head: &str, head: &str) -> Result<Response, Break> {
     let request = read(&format!("{request_head}\r\nHost: a\r\n\r\n")).unwrap();
-    let context =
-        ResponseContext { request: &request, via: "here:1", is_read: true, awaits_continue: false };
+    let context = ResponseContext {
+        request: &request,
+        via: &Via::new("here:1"),
+        is_read: true,
+        awaits_continue: false,
+    };
     let head = format!("{head}\r\n\r\n");
     let (len, response) = response(head.as_bytes(), context)?.expect("the head is whole");
     assert_eq!(len, head.len());

@@ -211,7 +211,7 @@ fn alone(config: UpstreamConfig) -> Arc<upstream::Upstream> {
     let connector = connector();
     Arc::new(upstream::Upstream::new(
         config,
-        "here".to_owned(),
+        message::head::Via::new("here"),
         meter,
         connector,
         Shutdown::default(),

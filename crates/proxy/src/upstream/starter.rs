@@ -13,6 +13,7 @@ use super::Upstream;
 use super::discovery::{self, EndpointWatch};
 use super::metrics::ProxyMetrics;
 use crate::config::{self, Listen};
+use crate::message::head::Via;
 use crate::transport::connect::Connector;
 
 /// Starts and stops upstreams, with the state that all upstreams of an agent share.
@@ -41,7 +42,7 @@ impl UpstreamStarter {
     ) -> Arc<Upstream> {
         *self.running.lock().entry(config.label()).or_default() += 1;
         let meter = self.meters.upstream(&config.label());
-        let via = pseudonym(self.cluster.name().as_str(), listen);
+        let via = Via::new(&pseudonym(self.cluster.name().as_str(), listen));
         let configured = config.configured_addrs.iter().filter(|(name, _)| config.serves(name));
         let connector = Connector {
             configured_addrs: configured.map(|(_, addr)| *addr).collect(),

@@ -34,7 +34,7 @@ pub(super) struct Route {
 
 /// Returns the attempts of a client that has tried no instance.
 pub(super) fn new_attempts(upstream: &Arc<Upstream>, flow: Flow) -> Attempts {
-    let key = Some(hash_key::source(flow.client.ip(), &upstream.via));
+    let key = Some(hash_key::source(flow.client.ip(), &upstream.via.name));
     Attempts::new(upstream, Preference { key, repeatable: Repeatable::Safe })
 }
 

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::header::{CONNECTION, TRANSFER_ENCODING, UPGRADE};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use httparse::{EMPTY_HEADER, Error, Header, Status};
 
 use crate::message::grpc;
@@ -67,10 +70,12 @@ pub(super) fn field(name: &str) -> Field {
 }
 
 /// Compares without case. With a constant length, the compiler compares all bytes at once.
+#[inline(always)]
 fn is<const N: usize>(name: &str, lower_case: &[u8; N]) -> bool {
-    let Ok(mut name) = <[u8; N]>::try_from(name.as_bytes()) else { return false };
-    name.make_ascii_lowercase();
-    name == *lower_case
+    // This bit makes a letter lower case. No other character of a name becomes a letter or `-` by it.
+    const LOWER_CASE: u8 = 0x20;
+    let Ok(name) = <&[u8; N]>::try_from(name.as_bytes()) else { return false };
+    name.iter().zip(lower_case).fold(true, |is_equal, (a, b)| is_equal & (a | LOWER_CASE == *b))
 }
 
 /// A summary of the header fields that the proxy acts on.
@@ -92,6 +97,8 @@ pub(super) struct Summary<'h> {
     pub accepts_trailers: bool,
     pub announces_trailers: bool,
     pub has_date: bool,
+    pub has_forwarded_for: bool,
+    pub has_forwarded_proto: bool,
     pub is_grpc: bool,
     /// `Authorization` has a scheme that authenticates the connection (RFC 4559, section 6).
     pub authenticates_connection: bool,
@@ -159,6 +166,8 @@ impl<'h> Summary<'h> {
                 Field::Te => summary.accepts_trailers |= count_word(one.value, "trailers") > 0,
                 Field::Trailer => summary.announces_trailers = true,
                 Field::Date => summary.has_date = true,
+                Field::ForwardedFor => summary.has_forwarded_for = true,
+                Field::ForwardedProto => summary.has_forwarded_proto = true,
                 Field::ContentType => summary.is_grpc = grpc::is_content_type(one.value),
                 Field::Authorization => {
                     let scheme =
@@ -215,15 +224,40 @@ pub(super) fn count_word(value: &[u8], word: &str) -> usize {
     words.filter(|one| one.eq_ignore_ascii_case(word.as_bytes())).count()
 }
 
-/// Returns whether a byte may be part of a method (RFC 9110, section 5.6.2).
-pub(super) fn is_token(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+/// The bytes that a part of a head may have.
+pub(super) struct ByteSet([bool; 256]);
+
+impl ByteSet {
+    pub(super) const fn alphanumeric_and(mut others: &[u8]) -> ByteSet {
+        let mut set = [false; 256];
+        let mut byte = 0_u8;
+        while byte.is_ascii() {
+            set[byte as usize] = byte.is_ascii_alphanumeric();
+            byte += 1;
+        }
+        while let [byte, rest @ ..] = others {
+            set[*byte as usize] = true;
+            others = rest;
+        }
+        ByteSet(set)
+    }
+
+    pub(super) fn contains_all(&self, text: &[u8]) -> bool {
+        text.iter().all(|byte| self.0[usize::from(*byte)])
+    }
+}
+
+/// Returns whether all bytes may be part of a method (RFC 9110, section 5.6.2).
+pub(super) fn is_token(text: &[u8]) -> bool {
+    static ALLOWED: ByteSet = ByteSet::alphanumeric_and(b"!#$%&'*+-.^_`|~");
+    ALLOWED.contains_all(text)
 }
 
 pub(super) fn write(head: &mut Vec<u8>, name: &str, value: &[u8]) {
-    for part in [name.as_bytes(), b": ", value, b"\r\n"] {
-        head.extend_from_slice(part);
-    }
+    head.extend_from_slice(name.as_bytes());
+    head.extend_from_slice(b": ");
+    head.extend_from_slice(value);
+    head.extend_from_slice(b"\r\n");
 }
 
 /// Parses the header fields. Once they are complete, calls `read` with their length in bytes and
@@ -255,21 +289,31 @@ pub(super) fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-pub(crate) fn is_end_to_end_trailer(name: &str) -> bool {
-    let kind = field(name);
-    !kind.is_hop_by_hop() && !matches!(kind, Field::Length | Field::Host)
+/// Returns the first value of a field in such lines.
+pub(super) fn find<'b>(block: &'b [u8], name: &str) -> Option<&'b [u8]> {
+    lines(block).find(|field| field.0.eq_ignore_ascii_case(name.as_bytes())).map(|field| field.1)
 }
 
-/// Returns the lines of a trailer section that may be forwarded; none if it is malformed.
-pub(crate) fn end_to_end_trailers(block: &[u8]) -> Option<Vec<u8>> {
-    let forward = |_, fields: &[Header<'_>]| {
-        let mut lines = Vec::new();
-        for one in fields.iter().filter(|one| is_end_to_end_trailer(one.name)) {
-            write(&mut lines, one.name, one.value);
+/// Converts such lines for HTTP/2; none if it cannot carry them. The values share the block.
+pub(super) fn parse_for_http2(block: &Bytes) -> Option<Vec<(HeaderName, HeaderValue)>> {
+    let mut fields = Vec::with_capacity(INLINE_FIELDS / 2);
+    for (name, value) in lines(block) {
+        let value = HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?;
+        fields.push((HeaderName::from_bytes(name).ok()?, value));
+    }
+    Some(fields)
+}
+
+/// Returns the map that h2 sends; none if the fields are too many for one.
+pub(crate) fn to_map(fields: impl Iterator<Item = (HeaderName, HeaderValue)>) -> Option<HeaderMap> {
+    let mut map = HeaderMap::try_with_capacity(fields.size_hint().1?.min(INLINE_FIELDS)).ok()?;
+    for (name, value) in fields {
+        // These concern a connection of HTTP/1 (RFC 9113, section 8.2.2).
+        if !matches!(name, CONNECTION | TRANSFER_ENCODING | UPGRADE) {
+            map.try_append(name, value).ok()?;
         }
-        lines
-    };
-    fields(block, forward).ok()?
+    }
+    Some(map)
 }
 
 /// Removes spaces before colons and joins folded lines, as a proxy does in a response (RFC 9112,

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use bytes::Bytes;
+use http::HeaderValue;
 use httparse::Header;
 
 use remora_model::limits;
 use remora_telemetry::Span;
 
-use super::fields::{Field, Summary, count_word, field, fields, is_token, write};
+use super::added::{self, Via};
+use super::fields::{ByteSet, Field, Summary, count_word, field, fields, is_token, write};
 use super::{Head, Received, Recipient, Version, first_line};
 use crate::config::HashOn;
 use crate::message::body::Body;
@@ -21,10 +22,9 @@ use crate::message::repeatable::Repeatable;
 pub(crate) struct Hop<'h> {
     pub client: IpAddr,
     /// `client` as text.
-    pub client_text: Bytes,
+    pub client_text: HeaderValue,
     pub service: &'h str,
-    /// The listener's name in `Via`.
-    pub via: &'h str,
+    pub via: &'h Via,
     /// The client came over TLS.
     pub is_secure: bool,
     /// The part of the request that keeps it at one instance, if there is one.
@@ -108,7 +108,7 @@ pub(crate) fn destination(
 /// Parses the first line, and returns the offset of the next one; none if the line is incomplete.
 fn request_line(input: &[u8]) -> Result<Option<(RequestLine<'_>, usize)>, Failure> {
     let method = input.trim_ascii_start().split(|byte| *byte == b' ').next().unwrap_or_default();
-    if !method.iter().copied().all(is_token) {
+    if !is_token(method) {
         return Err(Failure::Malformed("this is not an HTTP/1 request"));
     }
     let Some((line, begin)) = first_line(input) else { return Ok(None) };
@@ -161,7 +161,7 @@ impl<'i> RequestLine<'i> {
             self.write_framing(&mut head, &body, &summary);
         }
         write_connection_fields(&mut head, upgrade, summary.accepts_trailers);
-        self.write_forwarding_fields(&mut head, fields, hop);
+        self.write_forwarding_fields(&mut head, fields, &summary, hop);
 
         let has_body = has_frames || !body.is_complete();
         let closes = summary.close || (summary.codings.any && summary.length.is_some());
@@ -261,7 +261,7 @@ impl<'i> RequestLine<'i> {
                 Field::Length if !needs_length => continue,
                 Field::Length => needs_length = false,
                 Field::Codings => {}
-                Field::Via => passes += count_word(one.value, hop.via),
+                Field::Via => passes += count_word(one.value, &hop.via.name),
                 Field::MaxForwards if matches!(self.method, b"OPTIONS" | b"TRACE") => {
                     let left = str::from_utf8(one.value).ok().and_then(|text| text.parse().ok());
                     if let Some(left) = left {
@@ -285,29 +285,38 @@ impl<'i> RequestLine<'i> {
     /// Announces the end of the body, which an HTTP/2 client marks in its frames.
     fn write_framing(&self, head: &mut Head, body: &Body, summary: &Summary<'_>) {
         if *body == Body::CHUNKED {
-            head.push_shared("Transfer-Encoding", &Bytes::from_static(b"chunked"));
+            head.push_shared(
+                &added::TRANSFER_ENCODING,
+                &const { HeaderValue::from_static("chunked") },
+            );
         } else if summary.length.is_none() && matches!(self.method, b"POST" | b"PUT" | b"PATCH") {
             // Some servers respond with 411 otherwise.
-            head.push("Content-Length", b"0");
+            head.push_shared(&added::CONTENT_LENGTH, &const { HeaderValue::from_static("0") });
         }
     }
 
     /// Adds the client's address, its protocol, and this proxy, and ends the head.
-    fn write_forwarding_fields(&self, head: &mut Head, fields: &[Header<'_>], hop: &Hop<'_>) {
-        let of_kind = |kind| fields.iter().filter(move |one| field(one.name) == kind);
-        let earlier = of_kind(Field::ForwardedFor).filter(|one| !one.value.is_empty());
-        let mut parts: Vec<&[u8]> = earlier.flat_map(|one| [one.value, b", "]).collect();
-        if parts.is_empty() {
-            head.push_shared("X-Forwarded-For", &hop.client_text);
+    fn write_forwarding_fields(
+        &self,
+        head: &mut Head,
+        fields: &[Header<'_>],
+        summary: &Summary<'_>,
+        hop: &Hop<'_>,
+    ) {
+        static HTTP: HeaderValue = HeaderValue::from_static("http");
+        static HTTPS: HeaderValue = HeaderValue::from_static("https");
+        if summary.has_forwarded_for {
+            let earlier = fields.iter().filter(|one| field(one.name) == Field::ForwardedFor);
+            let earlier = earlier.map(|one| one.value).filter(|value| !value.is_empty());
+            let addresses: Vec<&[u8]> = earlier.chain([hop.client_text.as_bytes()]).collect();
+            head.push(added::FORWARDED_FOR.http1, &addresses.join(&b", "[..]));
         } else {
-            parts.push(&hop.client_text);
-            head.push_joined("X-Forwarded-For", &parts);
+            head.push_shared(&added::FORWARDED_FOR, &hop.client_text);
         }
-        if of_kind(Field::ForwardedProto).next().is_none() {
-            let scheme = Bytes::from_static(if hop.is_secure { b"https" } else { b"http" });
-            head.push_shared("X-Forwarded-Proto", &scheme);
+        if !summary.has_forwarded_proto {
+            head.push_shared(&added::FORWARDED_PROTO, if hop.is_secure { &HTTPS } else { &HTTP });
         }
-        self.version.write_via(head, hop.via);
+        head.push_shared(&added::VIA, hop.via.value(self.version));
         head.end();
     }
 
@@ -333,11 +342,10 @@ impl<'i> RequestLine<'i> {
 
 /// Returns whether this is a host with an optional port (RFC 9110, section 7.2).
 pub(super) fn is_valid_host(value: &[u8]) -> bool {
-    let is_allowed =
-        |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]~%!$&'()*+,;=".contains(byte);
+    static ALLOWED: ByteSet = ByteSet::alphanumeric_and(b".:-_[]~%!$&'()*+,;=");
     let mut parts = value.rsplitn(2, |byte| *byte == b':');
     let port = parts.next().filter(|last| parts.next().is_some() && !last.ends_with(b"]"));
-    value.iter().all(is_allowed) && port.unwrap_or_default().iter().all(u8::is_ascii_digit)
+    ALLOWED.contains_all(value) && port.unwrap_or_default().iter().all(u8::is_ascii_digit)
 }
 
 /// Adds the hop-by-hop fields for the connection to the instance.
@@ -346,8 +354,8 @@ fn write_connection_fields(head: &mut Head, upgrade: Option<&[u8]>, accepts_trai
         head.push("Connection", b"upgrade");
         head.push("Upgrade", protocol);
     } else if accepts_trailers {
-        head.push_shared("Connection", &Bytes::from_static(b"TE"));
-        head.push_shared("TE", &Bytes::from_static(b"trailers"));
+        head.push_shared(&added::CONNECTION, &const { HeaderValue::from_static("TE") });
+        head.push_shared(&added::TE, &const { HeaderValue::from_static("trailers") });
     }
 }
 
@@ -357,13 +365,13 @@ fn hash_key(fields: &[Header<'_>], hop: &Hop<'_>) -> HashKey {
         let of_name = fields.iter().filter(|one| one.name.eq_ignore_ascii_case(name));
         of_name.map(|one| one.value).collect::<Vec<_>>().into_iter()
     };
-    hash_on.key(hop.client, hop.via, values, rand::random)
+    hash_on.key(hop.client, &hop.via.name, values, rand::random)
 }
 
 /// A tunnel cannot set a cookie. Without a key of its own, it stays with the client's address.
 fn tunnel_key(fields: &[Header<'_>], hop: &Hop<'_>) -> u64 {
     match hash_key(fields, hop) {
         HashKey { hash: Some(hash), is_session: true, .. } => hash,
-        _ => hash_key::source(hop.client, hop.via),
+        _ => hash_key::source(hop.client, &hop.via.name),
     }
 }

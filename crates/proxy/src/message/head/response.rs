@@ -3,16 +3,14 @@
 use std::cell::RefCell;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use httparse::Header;
 
+use super::added::{self, Via};
 use super::fields::{Field, Summary, field, fields, repair};
 use super::{Head, Received, Recipient, Request, Version, first_line};
 use crate::message::Break;
 use crate::message::body::{Body, Framing};
-
-/// A `HeaderMap` panics when it is full. Heads with more fields take the conversion, which checks that.
-const MAX_MAPPED_FIELDS: usize = 4096;
 
 /// A response as the client gets it.
 #[derive(Debug)]
@@ -38,8 +36,7 @@ pub(crate) struct Response {
 #[derive(Clone, Copy)]
 pub(crate) struct ResponseContext<'c> {
     pub request: &'c Request,
-    /// The listener's name in `Via`.
-    pub via: &'c str,
+    pub via: &'c Via,
     /// The client has sent its whole body.
     pub is_read: bool,
     /// The client has sent no body yet, and waits for `100 Continue`.
@@ -143,7 +140,7 @@ impl<'i> StatusLine<'i> {
                 write_date(&mut response.head);
             }
         }
-        self.version.write_via(&mut response.head, context.via);
+        response.head.push_shared(&added::VIA, context.via.value(self.version));
         // Other responses only advertise an upgrade of the instance's own connection.
         let upgrade = summary.protocol.filter(|_| matches!(self.status, 101 | 426));
         response.finish(request.client.version, upgrade);
@@ -154,9 +151,7 @@ impl<'i> StatusLine<'i> {
     fn start(&self, client: Version, fields: usize) -> Head {
         match self.text {
             Some(text) => Head::with_line(&[b"HTTP/1.1 ", text]),
-            None if client == Version::Http2 && fields <= MAX_MAPPED_FIELDS => {
-                Head::http2(None, HeaderMap::with_capacity(fields + 2))
-            }
+            None if client == Version::Http2 => Head::http2(None, fields + 2),
             None => {
                 let status = StatusCode::from_u16(self.status).ok();
                 let reason =

@@ -1,110 +1,102 @@
-//! The head or the trailers of a message, stored in the form of the version that sends them.
+//! The head of a message, stored in the form of the version that sends it.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_LENGTH, TE, TRANSFER_ENCODING, UPGRADE, VIA};
-use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::uri::{Authority, PathAndQuery};
+use http::{HeaderName, HeaderValue, Method};
 use httparse::Header;
 
-use super::fields::{lines, write};
-
-/// The names of the fields that the proxy adds, for each version. Not every app of HTTP/1 recognizes
-/// them in lower case, and parsing them for HTTP/2 would allocate.
-static OWN_NAMES: [(&str, HeaderName); 7] = [
-    ("Connection", CONNECTION),
-    ("Content-Length", CONTENT_LENGTH),
-    ("TE", TE),
-    ("Transfer-Encoding", TRANSFER_ENCODING),
-    ("Via", VIA),
-    ("X-Forwarded-For", HeaderName::from_static("x-forwarded-for")),
-    ("X-Forwarded-Proto", HeaderName::from_static("x-forwarded-proto")),
-];
+use super::added::{self, spell_for_http1};
+use super::fields::{find, lines, parse_for_http2, write};
 
 /// The field of HTTP/2 that a [`Header`] borrows from, if there is one.
 pub(crate) type Original<'h> = Option<(&'h HeaderName, &'h HeaderValue)>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Head {
-    /// The syntax of HTTP/1.1. Trailers have no first line, and no empty one at the end.
+    /// The syntax of HTTP/1.1.
     Text(Vec<u8>),
     Http2(Box<Http2Head>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Http2Head {
-    /// Method and target, in a request.
-    pub line: Option<(Method, PathAndQuery)>,
-    pub fields: HeaderMap,
+    /// Only a request has one.
+    pub line: Option<Http2Line>,
+    /// Not a map: each attempt gives h2 a map of its own, and only that one needs hashes.
+    pub fields: Vec<(HeaderName, HeaderValue)>,
+}
+
+/// The pseudo-header fields of a request, as h2 has parsed them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Http2Line {
+    pub method: Method,
+    pub target: PathAndQuery,
+    /// Saves parsing the field `Host`, unless a rule has changed that.
+    pub authority: Option<Authority>,
 }
 
 impl Http2Head {
-    fn append(&mut self, name: &str, mut value: Bytes) {
+    fn append(&mut self, name: &str, value: &[u8]) {
         // Spaces around a value make it malformed (RFC 9113, section 8.2.1).
-        if value.trim_ascii().len() < value.len() {
-            value = value.slice_ref(value.trim_ascii());
-        }
-        let own = OWN_NAMES.iter().find(|own| own.0 == name);
-        let parsed = own.map_or_else(|| HeaderName::try_from(name), |own| Ok(own.1.clone()));
-        match (parsed, HeaderValue::from_maybe_shared(value)) {
-            (Ok(name), Ok(value)) => _ = self.fields.append(name, value),
+        match (HeaderName::try_from(name), HeaderValue::from_bytes(value.trim_ascii())) {
+            (Ok(name), Ok(value)) => self.fields.push((name, value)),
             // Values consist of received fields, addresses and validated settings.
             _ => tracing::error!(name, "HTTP/2 cannot carry a header field of the proxy"),
         }
+    }
+
+    fn position(&self, name: &str) -> Option<usize> {
+        self.fields.iter().position(|field| field.0 == name)
     }
 }
 
 impl Head {
     /// Returns a head of HTTP/1.1 that begins with this line.
-    pub(crate) fn with_line(parts: &[&[u8]]) -> Head {
+    #[inline]
+    pub(crate) fn with_line<const N: usize>(parts: &[&[u8]; N]) -> Head {
         let mut text = Vec::with_capacity(512);
         parts.iter().for_each(|part| text.extend_from_slice(part));
         text.extend_from_slice(b"\r\n");
         Head::Text(text)
     }
 
-    pub(crate) fn http2(line: Option<(Method, PathAndQuery)>, fields: HeaderMap) -> Head {
-        Head::Http2(Box::new(Http2Head { line, fields }))
+    /// Returns a head of HTTP/2 with room for this many fields.
+    pub(crate) fn http2(line: Option<Http2Line>, capacity: usize) -> Head {
+        Head::Http2(Box::new(Http2Head { line, fields: Vec::with_capacity(capacity) }))
     }
 
     /// Adds a field.
+    #[inline]
     pub(crate) fn push(&mut self, name: &str, value: &[u8]) {
-        self.push_joined(name, &[value]);
-    }
-
-    /// Adds a field whose value is the concatenation of these parts.
-    pub(crate) fn push_joined(&mut self, name: &str, parts: &[&[u8]]) {
         match self {
-            Head::Text(text) => {
-                text.extend_from_slice(name.as_bytes());
-                text.extend_from_slice(b": ");
-                parts.iter().for_each(|part| text.extend_from_slice(part));
-                text.extend_from_slice(b"\r\n");
-            }
-            Head::Http2(head) => head.append(name, parts.concat().into()),
+            Head::Text(text) => write(text, name, value),
+            Head::Http2(head) => head.append(name, value),
         }
     }
 
-    /// Adds a field whose value many messages have. Over HTTP/2 it is not copied.
-    pub(super) fn push_shared(&mut self, name: &str, value: &Bytes) {
+    /// Adds a field that many messages have. Over HTTP/2 it is neither parsed nor copied.
+    #[inline]
+    pub(super) fn push_shared(&mut self, name: &added::Name, value: &HeaderValue) {
         match self {
-            Head::Text(text) => write(text, name, value),
-            Head::Http2(head) => head.append(name, value.clone()),
+            Head::Text(text) => write(text, name.http1, value.as_bytes()),
+            Head::Http2(head) => head.fields.push((name.http2.clone(), value.clone())),
         }
     }
 
     /// Adds a field that was received.
+    #[inline]
     pub(super) fn copy(&mut self, field: &Header<'_>, original: Option<&Original<'_>>) {
         match (self, original) {
             (Head::Http2(head), Some(&Some((name, value)))) => {
-                head.fields.append(name, value.clone());
+                head.fields.push((name.clone(), value.clone()));
             }
             (head, _) => head.push(field.name, field.value),
         }
     }
 
-    /// Marks the end of a head. Trailers need none.
+    /// Marks the end of a head.
     pub(super) fn end(&mut self) {
         if let Head::Text(text) = self {
             text.extend_from_slice(b"\r\n");
@@ -114,10 +106,8 @@ impl Head {
     /// Returns the first value of a field.
     pub(crate) fn get(&self, name: &str) -> Option<&[u8]> {
         match self {
-            Head::Text(text) => lines(text)
-                .find(|field| field.0.eq_ignore_ascii_case(name.as_bytes()))
-                .map(|it| it.1),
-            Head::Http2(head) => head.fields.get(name).map(HeaderValue::as_bytes),
+            Head::Text(text) => find(text, name),
+            Head::Http2(head) => head.position(name).map(|at| head.fields[at].1.as_bytes()),
         }
     }
 
@@ -142,8 +132,8 @@ impl Head {
                 self.push(name, value);
                 self.end();
             }
-            Head::Http2(head) => match (head.fields.get_mut(name), HeaderValue::try_from(value)) {
-                (Some(first), Ok(value)) => *first = value,
+            Head::Http2(head) => match (head.position(name), HeaderValue::try_from(value)) {
+                (Some(first), Ok(value)) => head.fields[first].1 = value,
                 _ => self.push(name, value),
             },
         }
@@ -161,7 +151,7 @@ impl Head {
                 let (method, target) = self.method_and_target();
                 Head::with_line(&[method, b" ", target, b" HTTP/1.1"])
             }
-            Head::Http2(head) => Head::http2(head.line.clone(), HeaderMap::new()),
+            Head::Http2(head) => Head::http2(head.line.clone(), head.fields.len()),
         };
         add(&mut edited);
         match (&mut edited, self) {
@@ -171,9 +161,8 @@ impl Head {
                 new.extend(lines.filter(is_kept).flatten());
             }
             (Head::Http2(new), Head::Http2(old)) => {
-                for (name, value) in old.fields.iter().filter(|(name, _)| keeps(name.as_ref())) {
-                    new.fields.append(name, value.clone());
-                }
+                new.fields
+                    .extend(old.fields.iter().filter(|(name, _)| keeps(name.as_ref())).cloned());
             }
             _ => unreachable!("fields do not change the form of a head"),
         }
@@ -187,36 +176,28 @@ impl Head {
                 let mut words = text.split(|byte| *byte == b' ');
                 (words.next().unwrap_or_default(), words.next().unwrap_or_default())
             }
-            Head::Http2(head) => head.line.as_ref().map_or((b"", b""), |(method, target)| {
-                (method.as_str().as_bytes(), target.as_str().as_bytes())
-            }),
-        }
-    }
-
-    /// Returns the approximate size in bytes.
-    pub(crate) fn size(&self) -> usize {
-        match self {
-            Head::Text(text) => text.len(),
             Head::Http2(head) => {
-                head.fields.iter().map(|it| it.0.as_str().len() + it.1.len()).sum()
+                head.line.as_ref().map_or((b"", b""), |Http2Line { method, target, .. }| {
+                    (method.as_str().as_bytes(), target.as_str().as_bytes())
+                })
             }
         }
     }
 
-    /// Returns a request's head or trailers for HTTP/1.1.
+    /// Returns a request's head for HTTP/1.1.
     pub(crate) fn text(&self) -> Cow<'_, [u8]> {
         let Http2Head { line, fields } = match self {
             Head::Text(text) => return text.into(),
             Head::Http2(head) => &**head,
         };
-        let line = line.as_ref().map(|(method, target)| format!("{method} {target} HTTP/1.1\r\n"));
-        let end: &[u8] = if line.is_some() { b"\r\n" } else { b"" };
+        let line = line
+            .as_ref()
+            .map(|Http2Line { method, target, .. }| format!("{method} {target} HTTP/1.1\r\n"));
         let mut text = line.unwrap_or_default().into_bytes();
         for (name, value) in fields {
-            let own = OWN_NAMES.iter().find(|own| own.1 == *name);
-            write(&mut text, own.map_or(name.as_str(), |own| own.0), value.as_bytes());
+            write(&mut text, spell_for_http1(name), value.as_bytes());
         }
-        text.extend_from_slice(end);
+        text.extend_from_slice(b"\r\n");
         text.into()
     }
 
@@ -235,29 +216,14 @@ impl Head {
         }
     }
 
-    /// Returns the fields for HTTP/2, without those about an HTTP/1 connection; none if it cannot
-    /// carry them. `has_line` is false for trailers.
-    pub(crate) fn into_map(self, has_line: bool) -> Option<HeaderMap> {
-        let mut fields = match self {
-            Head::Http2(head) => head.fields,
+    /// Returns the fields in the form of HTTP/2; none if it cannot carry them.
+    pub(crate) fn into_http2_fields(self) -> Option<Vec<(HeaderName, HeaderValue)>> {
+        match self {
+            Head::Http2(head) => Some(head.fields),
             Head::Text(text) => {
-                let begin = if has_line { super::first_line(&text)?.1 } else { 0 };
-                parse(&Bytes::from(text).slice(begin..))?
+                let begin = super::first_line(&text)?.1;
+                parse_for_http2(&Bytes::from(text).slice(begin..))
             }
-        };
-        for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
-            fields.remove(name);
         }
-        Some(fields)
     }
-}
-
-/// The values share the block.
-fn parse(block: &Bytes) -> Option<HeaderMap> {
-    let mut fields = HeaderMap::with_capacity(12);
-    for (name, value) in lines(block) {
-        let value = HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?;
-        fields.try_append(HeaderName::from_bytes(name).ok()?, value).ok()?;
-    }
-    Some(fields)
 }
