@@ -150,8 +150,8 @@ impl Paths {
         range: &Range<usize>,
         literal: &Literal,
     ) -> Option<Vec<Splice>> {
-        let mut is_rejected = rejected_bytes();
-        if !literal.value.any(block, |byte| is_rejected(byte) || !byte.is_ascii()) {
+        // Nearly every path ends here. Whether such a byte is rejected also depends on its position.
+        if !literal.value.any(block, |byte| matches!(byte, b'<' | b'>' | b'"' | b'`' | 0x80..)) {
             return None;
         }
         let path = literal.value.text(block)?;

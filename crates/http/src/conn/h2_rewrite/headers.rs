@@ -103,6 +103,7 @@ struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
+    #[inline(always)]
     fn field(&mut self) -> Option<Field> {
         let is_inserted = match *self.block.get(self.at)? {
             0x80.. => return self.number(7).map(Field::Indexed),

@@ -37,8 +37,9 @@ const NONE: Codes = Codes { first: 0, count: 0, place: 0 };
 const ORDERED: ([Codes; LONGEST + 1], [u16; LENGTHS.len()]) = ordered();
 static CODES: [Codes; LONGEST + 1] = ORDERED.0;
 static SYMBOLS: [u16; LENGTHS.len()] = ORDERED.1;
-/// For each byte, the minimum length of the code with which it begins. Exact up to 8 bits.
-static SHORTEST: [u8; 256] = shortest();
+/// For each byte, the length and the symbol of the code with which it begins, if that has at most 8
+/// bits. Letters, digits and the usual punctuation have such codes.
+static SHORT_CODES: [Option<(u8, u8)>; 256] = short_codes();
 
 #[allow(
     clippy::indexing_slicing,
@@ -70,21 +71,31 @@ const fn ordered() -> ([Codes; LONGEST + 1], [u16; LENGTHS.len()]) {
     clippy::cast_possible_truncation,
     reason = "made by the compiler"
 )]
-const fn shortest() -> [u8; 256] {
-    let codes = ORDERED.0;
-    let mut shortest = [0; 256];
+const fn short_codes() -> [Option<(u8, u8)>; 256] {
+    let (codes, symbols) = ORDERED;
+    let mut table = [None; 256];
     let mut length = 1;
     let mut byte = 0;
-    while byte < shortest.len() {
-        while length <= 8
-            && (byte as u32) >> (8 - length) >= codes[length].first + codes[length].count
-        {
+    while length <= 8 {
+        let nth = (byte >> (8 - length)) - codes[length].first as usize;
+        if nth < codes[length].count as usize {
+            table[byte] = Some((length as u8, symbols[codes[length].place + nth] as u8));
+            byte += 1;
+        } else {
             length += 1;
         }
-        shortest[byte] = length as u8;
-        byte += 1;
     }
-    shortest
+    table
+}
+
+/// Returns the length and the symbol of a longer code at the start of these bits. Returns none for
+/// the end-of-string symbol, which must not occur in a string.
+#[cold]
+fn long_code(bits: u32) -> Option<(u8, u8)> {
+    let found =
+        (9..=LONGEST).find_map(|length| Some((length, symbol(bits >> (32 - length), length)?)));
+    let (length, symbol) = found?;
+    Some((length.try_into().ok()?, symbol.try_into().ok()?))
 }
 
 fn symbol(code: u32, length: usize) -> Option<u16> {
@@ -119,26 +130,17 @@ impl Iterator for Decoder<'_> {
 
     #[inline]
     fn next(&mut self) -> Option<u8> {
-        if self.len < LONGEST {
-            for byte in self.input.by_ref().take((64 - self.len) / 8) {
-                self.len += 8;
-                self.bits |= u64::from(*byte) << (64 - self.len);
-            }
+        while self.len < LONGEST
+            && let Some(byte) = self.input.next()
+        {
+            self.len += 8;
+            self.bits |= u64::from(*byte) << (64 - self.len);
         }
-        let window = (self.bits >> 32) as u32;
-        let mut length = usize::from(*SHORTEST.get((window >> 24) as usize)?);
-        // The code is complete, so a symbol is found within `LONGEST` bits.
-        while length <= self.len {
-            if let Some(symbol) = symbol(window >> (32 - length), length) {
-                // The end-of-string symbol must not occur in a string.
-                let byte = u8::try_from(symbol).ok()?;
-                self.bits <<= length;
-                self.len -= length;
-                return Some(byte);
-            }
-            length += 1;
-        }
-        None
+        let short = SHORT_CODES[(self.bits >> 56) as usize];
+        let (length, byte) = short.or_else(|| long_code((self.bits >> 32) as u32))?;
+        self.len = self.len.checked_sub(length.into())?;
+        self.bits <<= length;
+        Some(byte)
     }
 }
 
