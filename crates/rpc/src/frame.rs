@@ -28,8 +28,9 @@ const HEAD: usize = 9;
 const HELLO: usize = HEAD + MAGIC.len() + 3;
 /// Frames up to this length are combined into one write.
 const MAX_COALESCED: usize = 64 * 1024;
-/// A read has room for at least one TLS record.
-const MIN_READ: usize = 16 * 1024;
+/// The size of each of a connection's buffers, unless a frame needs more. A server has two
+/// connections for each edge. Larger reads would save no system call, because TLS has its own buffer.
+const BUFFER: usize = 2 * 1024;
 /// Each side sends a ping once it has sent nothing for this long. That is longer than the default
 /// interval of an edge's heartbeats, so that an idle edge needs no pings besides.
 pub(crate) const PING: Duration = Duration::from_secs(2);
@@ -118,9 +119,7 @@ impl Reader {
     fn parse(&mut self) -> io::Result<Option<Frame>> {
         let Some((length, rest)) = self.buffer.split_first_chunk::<LENGTH>() else {
             // The last frame may still be in use, and then `reserve` allocates a new buffer.
-            if !self.buffer.try_reclaim(MAX_COALESCED) && self.buffer.capacity() < MIN_READ {
-                self.buffer.reserve(MAX_COALESCED);
-            }
+            self.buffer.reserve(BUFFER - self.buffer.len());
             return Ok(None);
         };
         let length = u32::from_le_bytes(*length) as usize;
@@ -192,6 +191,10 @@ impl Writer {
     pub async fn flush(&mut self) -> io::Result<()> {
         write_all(&mut self.half, &self.buffer, self.stalled).await?;
         self.buffer.clear();
+        if self.buffer.capacity() > BUFFER {
+            // Otherwise an edge's first snapshot would decide the size for as long as it is connected.
+            self.buffer = BytesMut::new();
+        }
         // TLS buffers what the socket did not accept at once.
         timeout(self.stalled, self.half.flush()).await?
     }
