@@ -16,7 +16,8 @@ use crate::topic::Touch;
 /// single step needs none.
 pub(super) struct ChangeSet<'a> {
     base: &'a State,
-    working: Option<State>,
+    /// Boxed, because most commands need none, and would only move its space around.
+    working: Option<Box<State>>,
     /// The number of `rows` that the working copy contains.
     taken: usize,
     at: Applied,
@@ -36,7 +37,7 @@ impl<'a> ChangeSet<'a> {
         if self.taken < self.rows.len() {
             let (index, revision, stamp) = (self.index(), self.revision(), self.stamp);
             let working = self.working.get_or_insert_with(|| {
-                let mut copy = self.base.clone();
+                let mut copy = Box::new(self.base.clone());
                 copy.index = index;
                 copy.revision = revision;
                 copy.stamp = stamp;
@@ -48,7 +49,7 @@ impl<'a> ChangeSet<'a> {
             }
             self.taken = self.rows.len();
         }
-        self.working.as_ref().unwrap_or(self.base)
+        self.working.as_deref().unwrap_or(self.base)
     }
 
     /// Returns the state before the command.

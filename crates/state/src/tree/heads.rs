@@ -63,9 +63,9 @@ impl Heads {
             return if key < prefix { 0..0 } else { width..width };
         };
         let wanted = u64::from_be_bytes(head(rest));
-        // A linear scan has no branch to mispredict.
-        heads.as_chunks().0.iter().map(|head| u64::from_be_bytes(*head)).fold(0..0, |ties, head| {
-            ties.start + usize::from(head < wanted)..ties.end + usize::from(head <= wanted)
-        })
+        let (heads, _) = heads.as_chunks();
+        let start = heads.partition_point(|head| u64::from_be_bytes(*head) < wanted);
+        let equal = heads[start..].iter().take_while(|head| u64::from_be_bytes(**head) == wanted);
+        start..start + equal.count()
     }
 }
