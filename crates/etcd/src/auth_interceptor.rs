@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use http::{Extensions, HeaderMap};
+use http::header::AUTHORIZATION;
+use http::{Extensions, HeaderMap, HeaderName};
 
 use remora_access::{Authorizer, Call, CallPermission, RequiredPermission, Resource};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
@@ -14,24 +15,25 @@ use remora_tls::ClientName;
 
 use super::context::EtcdContext;
 use super::error::{EtcdError, Result};
+use super::metadata::{GATEWAY_TOKEN, TOKEN};
 
 /// Returns the credential of a gRPC call: metadata `token`, else `authorization`, else the name in
 /// the client's certificate.
 pub(super) fn credential_of_rpc(headers: &HeaderMap, extensions: &Extensions) -> Credential {
-    let token = token(headers, "token").or_else(|| token(headers, "authorization"));
+    let token = token(headers, &TOKEN).or_else(|| token(headers, &AUTHORIZATION));
     let name = || extensions.get::<ClientName>().map(|name| Credential::Name(name.0.clone()));
     token.or_else(name).unwrap_or(Credential::Nothing)
 }
 
 /// Returns the credential of a gateway request. The gateway ignores client certificates.
 pub(super) fn credential_of_gateway(headers: &HeaderMap) -> Credential {
-    let token = token(headers, "grpc-metadata-token").or_else(|| token(headers, "authorization"));
+    let token = token(headers, &GATEWAY_TOKEN).or_else(|| token(headers, &AUTHORIZATION));
     token.unwrap_or(Credential::Nothing)
 }
 
 /// Returns the token in a header, with or without `Bearer` in front of it. A value that isn't text
 /// never equals an issued token.
-fn token(headers: &HeaderMap, name: &str) -> Option<Credential> {
+fn token(headers: &HeaderMap, name: &HeaderName) -> Option<Credential> {
     let value = headers.get(name)?;
     let token = String::from_utf8_lossy(value.as_bytes());
     Some(Credential::Token(token.strip_prefix("Bearer ").unwrap_or(&token).into()))

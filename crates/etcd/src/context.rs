@@ -6,7 +6,7 @@ use tokio::sync::Semaphore;
 
 use remora_cluster::Cluster;
 use remora_forward::Forwarder;
-use remora_http::HttpMetrics;
+use remora_http::{HttpMetrics, RouteMetrics};
 use remora_lifecycle::TaskContext;
 use remora_model::limits;
 
@@ -22,6 +22,7 @@ pub(super) struct EtcdContext {
     pub cluster: Cluster,
     pub forwarder: Forwarder,
     pub requests: HttpMetrics,
+    pub grpc_requests: RouteMetrics,
     pub context: TaskContext,
     pub events: Events,
     pub far_starts: FarStartLog,
@@ -44,6 +45,7 @@ impl EtcdContext {
             config,
             cluster,
             forwarder,
+            grpc_requests: requests.route("grpc"),
             requests,
             context,
             events: Events::default(),

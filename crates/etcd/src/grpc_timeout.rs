@@ -9,12 +9,11 @@ use http_body::Body as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{EtcdError, Result};
-
-const HEADER: &str = "grpc-timeout";
+use super::metadata::TIMEOUT;
 
 /// Returns the deadline of a call; none if the client didn't set one.
 pub(super) fn of(headers: &HeaderMap) -> Result<Option<Instant>> {
-    let Some(value) = headers.get(HEADER) else { return Ok(None) };
+    let Some(value) = headers.get(&TIMEOUT) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     match duration(&text) {
         // A time beyond the clock's range is no deadline.

@@ -4,7 +4,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `config`, `protocol`, `error` | the settings; gRPC or JSON; etcd's errors |
+//! | `config`, `metadata`, `protocol`, `error` | the settings; header fields; gRPC or JSON; etcd's errors |
 //! | `member_id`, `convert`, `txn` | conversions between etcd's messages and the state's types |
 //! | `frame_reader`, `framing`, `grpc_timeout` | gRPC's messages, trailers and deadlines |
 //! | `json`, `gateway_body`, `gateway_response` | the same messages as JSON |
@@ -54,6 +54,7 @@ mod lock_queue;
 mod maintenance;
 mod member_id;
 mod members;
+mod metadata;
 mod metrics;
 mod pages;
 mod protocol;

@@ -8,9 +8,8 @@ use http::HeaderMap;
 use remora_cluster::Cluster;
 
 use crate::error::{EtcdError, Result};
+use crate::metadata::{GATEWAY_HAS_LEADER, HAS_LEADER};
 use crate::protocol::Protocol;
-
-pub(super) const GRPC_HEADER: &str = "hasleader";
 
 /// Time without a leader after which a stream ends. It outlasts an election in etcd.
 const MAX_LEADERLESS: Duration = Duration::from_secs(2);
@@ -21,8 +20,8 @@ pub(super) struct LeaderRequirement(Option<Cluster>);
 impl LeaderRequirement {
     pub fn of(cluster: &Cluster, headers: &HeaderMap, protocol: Protocol) -> LeaderRequirement {
         let name = match protocol {
-            Protocol::Grpc => GRPC_HEADER,
-            Protocol::Gateway => "grpc-metadata-hasleader",
+            Protocol::Grpc => &HAS_LEADER,
+            Protocol::Gateway => &GATEWAY_HAS_LEADER,
         };
         let is_required = headers.get(name).is_some_and(|value| value == "true");
         LeaderRequirement(is_required.then(|| cluster.clone()))

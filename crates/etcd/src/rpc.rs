@@ -69,7 +69,7 @@ async fn serve(
                 async { start_unary(begin(frontend, call, &head).await?, call, request)?.await };
             let response = response.await;
             if !waits_for_others {
-                frontend.requests.time("grpc", begun);
+                frontend.grpc_requests.time(begun);
             }
             frontend.counts.handled.ended(call, response.as_ref().err().map(|error| error.code));
             return counted(frontend, response);
@@ -116,7 +116,7 @@ fn stream(
 /// Counts a response in the metrics of HTTP requests.
 fn counted<T>(frontend: &EtcdContext, response: Result<T>) -> Result<T> {
     let status = response.as_ref().map_or_else(|error| http_of(error.code), |_| StatusCode::OK);
-    frontend.requests.count("grpc", status);
+    frontend.grpc_requests.count(status);
     response
 }
 

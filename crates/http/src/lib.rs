@@ -36,7 +36,7 @@ pub use conn::h2_path::EscapePaths;
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use handler::Handler;
 pub use listener::{ControlSocket, HttpListener, UnixSocketListener};
-pub use metrics::{HttpMetrics, RequestTotals};
+pub use metrics::{HttpMetrics, RequestTotals, RouteMetrics};
 pub use origin_check::{FromCheck, HostRules, OriginVerdict, TrustedLocalClient};
 pub use outgoing::{
     ACCEPT_JSON, client_builder, is_not_http, mark_from_check, proxied_client_builder,

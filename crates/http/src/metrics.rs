@@ -1,5 +1,6 @@
 //! HTTP metrics by route class and status.
 
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use prometheus_client::metrics::counter::Counter;
@@ -49,6 +50,12 @@ impl HttpMetrics {
         RequestTotals { requests: self.api_requests.get(), errors: self.api_errors.get() }
     }
 
+    /// Returns the metrics of one class of routes.
+    pub fn route(&self, route: &'static str) -> RouteMetrics {
+        let (successes, durations) = Default::default();
+        RouteMetrics { all: self.clone(), route, successes, durations }
+    }
+
     /// Records how long a response took. A request that waits for a change is not to be recorded.
     pub fn time(&self, route: &'static str, begun: Instant) {
         self.durations.get_or_create(&[("route", route)]).observe(begun.elapsed().as_secs_f64());
@@ -70,5 +77,32 @@ impl HttpMetrics {
             _ => "5xx",
         };
         self.answered.get_or_create(&[("route", route), ("status", status)]).inc();
+    }
+}
+
+/// The metrics of a class of API routes, without a search for their labels in each request. A series
+/// still appears only with its first request.
+pub struct RouteMetrics {
+    all: HttpMetrics,
+    route: &'static str,
+    successes: OnceLock<Counter>,
+    durations: OnceLock<Histogram>,
+}
+
+impl RouteMetrics {
+    /// Like [`HttpMetrics::time`].
+    pub fn time(&self, begun: Instant) {
+        let find = || self.all.durations.get_or_create(&[("route", self.route)]).clone();
+        self.durations.get_or_init(find).observe(begun.elapsed().as_secs_f64());
+    }
+
+    /// Like [`HttpMetrics::count`].
+    pub fn count(&self, status: http::StatusCode) {
+        if !status.is_success() {
+            return self.all.count(self.route, status);
+        }
+        let labels = [("route", self.route), ("status", "2xx")];
+        self.successes.get_or_init(|| self.all.answered.get_or_create(&labels).clone()).inc();
+        self.all.api_requests.inc();
     }
 }

@@ -31,10 +31,8 @@ pub struct TrustedLocalClient;
 #[derive(Debug, Clone, Copy)]
 pub struct FromCheck;
 
-impl FromCheck {
-    /// It only takes rights away, so any client may send it.
-    pub(crate) const HEADER: &str = "x-remora-check";
-}
+/// The header of such a request. It only takes rights away, so any client may send it.
+pub(crate) static FROM_CHECK: HeaderName = HeaderName::from_static("x-remora-check");
 
 /// The result of checking a request's `Host` and `Origin`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

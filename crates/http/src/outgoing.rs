@@ -7,7 +7,7 @@ use rustls::ClientConfig;
 
 use remora_text::errors::find_cause;
 
-use crate::origin_check::FromCheck;
+use crate::origin_check::FROM_CHECK;
 
 /// Kubernetes serves its keys only as the second type, and answers 406 without it.
 pub const ACCEPT_JSON: &str = "application/json, application/jwk-set+json";
@@ -23,9 +23,9 @@ pub fn proxied_client_builder(tls: ClientConfig) -> ClientBuilder {
     ClientBuilder::new().tls_backend_preconfigured(tls).redirect(Policy::none())
 }
 
-/// Marks a request to this agent's own API as [`FromCheck`].
+/// Marks a request to this agent's own API as [`crate::FromCheck`].
 pub fn mark_from_check(headers: &mut HeaderMap) {
-    headers.insert(FromCheck::HEADER, HeaderValue::from_static("1"));
+    headers.insert(&FROM_CHECK, HeaderValue::from_static("1"));
 }
 
 /// Returns whether a request failed because the response is not HTTP, such as a TLS alert.

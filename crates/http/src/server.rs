@@ -1,17 +1,18 @@
 //! The accept loop of an HTTP listener, and its graceful shutdown.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use futures::future::{BoxFuture, Either, OptionFuture, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
-use http::header::{CONNECTION, EXPECT, HOST, ORIGIN, TRANSFER_ENCODING};
-use http::{HeaderValue, Request, Response, StatusCode, Version};
+use http::header::{CONNECTION, CONTENT_TYPE, DATE, EXPECT, HOST, ORIGIN, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::ext::ReasonPhrase;
 use hyper::server::conn::{http1, http2};
@@ -40,7 +41,8 @@ use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::listener::{HttpListener, IncomingConnection};
 use crate::origin_check::{
-    FromCheck, HostRules, OriginVerdict as Origin, TrustedLocalClient, has_conflicting_host,
+    FROM_CHECK, FromCheck, HostRules, OriginVerdict as Origin, TrustedLocalClient,
+    has_conflicting_host,
 };
 use crate::response::{Backlog, Transport, budgeted};
 use crate::routes::Refusal;
@@ -185,7 +187,7 @@ async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>, has_m
             let timer = &ConnectionTimer::new(Instant::now());
             let serving =
                 pin!(handle_connection(stream, timer, name, is_trusted, has_memory, audit, server));
-            batch_writes(pin!(absorb_self_wakes(serving)), || timer.requests() >= BUSY).await;
+            batch_writes(serving, || timer.requests() >= BUSY).await;
         }
         Some(Err(error)) => tracing::debug!(%error, "HTTP connection rejected"),
         None => {}
@@ -217,7 +219,7 @@ async fn handle_connection(
             if let Some(name) = &name {
                 request.extensions_mut().insert(name.clone());
             }
-            if request.headers().contains_key(FromCheck::HEADER) {
+            if request.headers().contains_key(&FROM_CHECK) {
                 request.extensions_mut().insert(FromCheck);
             } else if is_trusted && !request.headers().contains_key(ORIGIN) {
                 request.extensions_mut().insert(TrustedLocalClient);
@@ -244,6 +246,9 @@ async fn handle_connection(
                         .headers_mut()
                         .entry(CONNECTION)
                         .or_insert(HeaderValue::from_static("close"));
+                }
+                if matches!(transport, Transport::Http2(_)) {
+                    add_date(answered.headers_mut());
                 }
                 budgeted(answered.map(guarded), refusal, transport)
             })
@@ -322,7 +327,7 @@ where
             // A request that is read after the shutdown must be the last.
             biased;
             () = shutdown.begun() => break,
-            ended = &mut both => return ended,
+            ended = absorb_self_wakes(poll_fn(|cx| both.poll_unpin(cx))) => return ended,
             () = tokio::time::sleep_until(look) => {}
         }
         match timer.check(Instant::now(), timeouts) {
@@ -372,6 +377,8 @@ fn http2(limits: &Limits, executor: InlineExecutor) -> http2::Builder<InlineExec
     builder
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
+        // See `add_date`.
+        .auto_date_header(false)
         .max_frame_size(limits::HTTP2_FRAME as u32)
         // Otherwise each stream of a client with large windows takes 400 KB into the backlog.
         .max_send_buf_size(limits::RESPONSE_CHUNK)
@@ -381,6 +388,17 @@ fn http2(limits: &Limits, executor: InlineExecutor) -> http2::Builder<InlineExec
         // read. By default, 21 of them close the connection, and its watches with it.
         .max_pending_accept_reset_streams(limits::HTTP2_STREAMS as usize);
     builder
+}
+
+/// Adds `Date` to a response of HTTP/2, except for gRPC. Its servers send none, and the field would
+/// be a fiftieth of the cost of a call.
+fn add_date(headers: &mut HeaderMap) {
+    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    if !kind.starts_with(b"application/grpc")
+        && let Ok(now) = httpdate::fmt_http_date(SystemTime::now()).try_into()
+    {
+        headers.entry(DATE).or_insert(now);
+    }
 }
 
 /// Handles a failed `accept`. Ignores errors of the peer, and waits after errors of this machine.

@@ -35,7 +35,7 @@ use super::{ForwardedCall, REPEAT_PAUSE, connection_lost, etcd_error};
 use crate::error::{Code, EtcdError, Result};
 use crate::framing::{decode, encode};
 use crate::lock_queue::queue_prefix;
-use crate::require_leader;
+use crate::metadata;
 use crate::watch;
 
 /// Longest pause before a stream is resumed. Streams that are interrupted for lack of memory would
@@ -100,7 +100,7 @@ impl ForwardedCall {
         head.extensions.insert(Streamed);
         // This agent enforces that itself. A server that is cut off would end the stream before this
         // agent has moved it to another one.
-        head.headers.remove(require_leader::GRPC_HEADER);
+        head.headers.remove(&metadata::HAS_LEADER);
         let backoff = Backoff::new(REPEAT_PAUSE, MAX_RESUME_PAUSE);
         let mut forwarded =
             ForwardedStream { call: self, state, requests, upstream: None, backoff };

@@ -34,6 +34,7 @@ use crate::framing::{RequestMessages, decode, encoded, streamed};
 use crate::gateway;
 use crate::grpc_metrics;
 use crate::grpc_timeout;
+use crate::metadata::ENCODING;
 use crate::protocol::{Protocol, is_rpc};
 use crate::require_leader::LeaderRequirement;
 
@@ -195,7 +196,7 @@ fn unknown(service: &str, method: &str) -> EtcdError {
 
 /// Returns the response to a request with compressed messages, which aren't supported.
 fn refuse_compression(headers: &HeaderMap) -> Option<Response<Body>> {
-    let encoding = headers.get("grpc-encoding").filter(|encoding| *encoding != "identity")?;
+    let encoding = headers.get(&ENCODING).filter(|encoding| *encoding != "identity")?;
     let encoding = String::from_utf8_lossy(encoding.as_bytes());
     let why = format!("Content is compressed with `{encoding}` which isn't supported");
     let mut response: Response<Body> = Status::unimplemented(why).into_http();

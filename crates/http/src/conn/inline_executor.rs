@@ -6,7 +6,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use hyper::rt::Executor;
 use parking_lot::Mutex;
@@ -49,37 +49,43 @@ impl<C> InlineConnection<C> {
     pub fn new(connection: C, executor: Option<InlineExecutor>) -> InlineConnection<C> {
         InlineConnection { connection, executor, request: None }
     }
+
+    /// Returns ready if a request has just ended. The task is then woken in any case.
+    fn poll_request(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(request) = &mut self.request else { return Poll::Pending };
+        ready!(request.as_mut().poll(cx));
+        self.request = None;
+        if let Some(executor) = &self.executor {
+            executor.0.lock().occupied = false;
+        }
+        cx.waker().wake_by_ref();
+        Poll::Ready(())
+    }
 }
 
 impl<C: Future + Unpin> Future for InlineConnection<C> {
     type Output = C::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<C::Output> {
-        loop {
-            if let Some(request) = &mut self.request
-                && request.as_mut().poll(cx).is_ready()
-            {
-                self.request = None;
-                if let Some(executor) = &self.executor {
-                    executor.0.lock().occupied = false;
-                }
-            }
-            // Sends what the request has produced, and accepts the next one.
-            let polled = Pin::new(&mut self.connection).poll(cx);
-            // Taken out in every case: the request may hold a reference to the slot that contains
-            // it.
-            let new = self.executor.as_ref().and_then(|executor| executor.0.lock().new.take());
-            if polled.is_ready() || new.is_none() {
-                return polled;
-            }
-            self.request = new;
+        // Polling a connection costs thousands of instructions, even if it has nothing to do. A request
+        // that has something to send wakes this task, so the connection waits for that next poll.
+        if self.poll_request(cx).is_ready() {
+            return Poll::Pending;
         }
+        let polled = Pin::new(&mut self.connection).poll(cx);
+        // Taken out in every case: the request may hold a reference to the slot that contains it.
+        let new = self.executor.as_ref().and_then(|executor| executor.0.lock().new.take());
+        if polled.is_pending() && new.is_some() {
+            self.request = new;
+            let _ = self.poll_request(cx);
+        }
+        polled
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, poll_fn, ready};
+    use std::future::{pending, poll_fn};
 
     use futures::FutureExt as _;
     use tokio::sync::oneshot;
@@ -116,13 +122,28 @@ mod tests {
             InlineConnection::new(connection(&executor, requests), Some(executor.clone()));
         assert!((&mut inline).now_or_never().is_none());
         assert!(executor.0.lock().occupied);
+        assert!((&mut inline).now_or_never().is_none());
         assert!(answered.await.unwrap().is_some(), "it has a task, and waits for nobody");
         held.send(()).unwrap();
         assert!((&mut inline).now_or_never().is_none());
         assert!(!executor.0.lock().occupied, "there is a place for the next");
-        executor.execute(ready(()));
+        executor.execute(async {});
         assert!((&mut inline).now_or_never().is_none());
         assert!(!executor.0.lock().occupied, "which ran here at once");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_is_polled_once_to_read_a_request_and_once_to_send_its_response() {
+        let executor = InlineExecutor::default();
+        let (sender, mut polls) = (executor.clone(), 0);
+        let connection = poll_fn(move |_| {
+            polls += 1;
+            if polls == 1 {
+                sender.execute(tokio::time::sleep(std::time::Duration::from_secs(1)));
+            }
+            if sender.0.lock().occupied { Poll::Pending } else { Poll::Ready(polls) }
+        });
+        assert_eq!(InlineConnection::new(connection, Some(executor)).await, 2);
     }
 
     #[tokio::test(start_paused = true)]
