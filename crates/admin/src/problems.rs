@@ -150,7 +150,7 @@ fn worst_failure(checks: &[Arc<CheckRow>]) -> Option<Failure> {
     Some(Failure {
         status: worst.status,
         check: check_title(&worst.def.id, &worst.def.name).to_owned(),
-        output: worst.output.clone(),
+        output: worst.output.to_string(),
     })
 }
 

@@ -49,7 +49,7 @@ pub struct NodeJson<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: Option<&'a SortedMap<String>>,
+    tagged_addresses: Option<&'a SortedMap<Arc<str>>>,
     meta: Option<MetaJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     locality: Option<LocalityJson<'a>>,
@@ -223,7 +223,7 @@ pub struct ServiceNodeJson<'a> {
     node: &'a str,
     address: &'a str,
     datacenter: &'a str,
-    tagged_addresses: Option<&'a SortedMap<String>>,
+    tagged_addresses: Option<&'a SortedMap<Arc<str>>>,
     node_meta: Option<MetaJson<'a>>,
     service_kind: &'static str,
     #[serde(rename = "ServiceID")]
@@ -313,7 +313,7 @@ pub fn node_and_instance<'a>(
 ) -> (&'a str, Option<&'a ServiceDef>) {
     let node = state.node(row.node.as_str()).map_or(row.node.as_str(), |node| &*node.def.name);
     let instance = row.def.service_id.as_deref().and_then(|id| state.instance(&row.node, id));
-    (node, instance.map(|instance| &instance.def))
+    (node, instance.map(|instance| &*instance.def))
 }
 
 impl Serialize for CheckJson<'_> {
@@ -391,7 +391,7 @@ struct ChecksOf<'a>(&'a InstanceView<'a>);
 impl Serialize for ChecksOf<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let node = &*self.0.node.def.name;
-        let own = |row| CheckJson::new(row, node, Some(&self.0.instance.def));
+        let own = |row| CheckJson::new(row, node, Some(&*self.0.instance.def));
         let of_node = self.0.node_checks.iter().map(|row| CheckJson::new(row, node, None));
         serializer.collect_seq(of_node.chain(self.0.checks.iter().map(|row| own(row))))
     }

@@ -184,5 +184,5 @@ fn redact_check(row: &CheckRow) -> CheckRow {
         service_id: row.def.service_id.clone(),
         ..CheckDef::new(&row.def.id, &row.def.name, kind)
     };
-    CheckRow { node: row.node.clone(), def, output: row.output.clone(), ..*row }
+    CheckRow { node: row.node.clone(), def: def.into(), output: row.output.clone(), ..*row }
 }

@@ -406,7 +406,7 @@ impl NodeJson<'_> {
             agent: None,
             uuid: self.id.chars().take(limits::NODE_NAME).collect(),
             address: wan.map_or(self.address, |wan| wan.as_str().into()),
-            tagged_addresses,
+            tagged_addresses: tagged_addresses.map(Into::into),
             meta: meta(self.meta.value, self.locality),
             presence_ttl: Duration::ZERO,
         }

@@ -31,7 +31,7 @@ pub fn diff(local: &State, remote: &Catalog, outputs: Outputs) -> Vec<Vec<Catalo
         groups.push(ops);
         for (id, (def, checks)) in &node.instances {
             let mut ops = Vec::new();
-            if local.instance(name, id).is_none_or(|row| row.def != *def) {
+            if local.instance(name, id).is_none_or(|row| *row.def != *def) {
                 let (node, def) = (name.clone(), def.clone());
                 ops.push(CatalogOp::PutInstance { node, def, source: Source::Catalog });
             }
@@ -74,8 +74,11 @@ pub fn diff_without_growth(local: &State, remote: &Catalog) -> Vec<Vec<CatalogOp
                 }
                 let mut ops = changed_statuses(local, name, checks);
                 if (&old.address, old.port) != (&def.address, def.port) {
-                    let def =
-                        ServiceDef { address: def.address.clone(), port: def.port, ..old.clone() };
+                    let def = ServiceDef {
+                        address: def.address.clone(),
+                        port: def.port,
+                        ..ServiceDef::clone(old)
+                    };
                     ops.push(CatalogOp::PutInstance { node, def, source: Source::Catalog });
                 }
                 groups.push(ops);
@@ -106,10 +109,10 @@ fn changed_checks<'a>(
 ) -> impl Iterator<Item = CatalogOp> + 'a {
     let changed = checks.iter().filter(move |check| {
         local.check(node, &check.def.id).is_none_or(|row| {
-            row.def != check.def
+            *row.def != check.def
                 || row.status != check.status
                 || has_only_timeouts(&row.output) != has_only_timeouts(&check.output)
-                || outputs == Outputs::Compare && row.output != check.output
+                || outputs == Outputs::Compare && *row.output != *check.output
         })
     });
     // If they need several entries, the first already has the worst status.

@@ -1,6 +1,8 @@
 //! The size limits of nodes, instances and checks. Every way into the catalog checks them before
 //! it proposes a change. Stored rows are never checked: earlier versions accepted larger ones.
 
+use std::sync::Arc;
+
 use super::SortedMap;
 use super::{CheckDef, CheckKind, Meta, ServiceDef, Target, TlsTarget, given_meta, limits};
 
@@ -28,12 +30,12 @@ fn check_entries(field: &'static str, size: usize, max: usize) -> Result<(), Lim
 pub fn check_node(
     name: &str,
     address: &str,
-    tagged_addresses: &SortedMap<String>,
+    tagged_addresses: &SortedMap<Arc<str>>,
     meta: &Meta,
 ) -> Result<(), LimitError> {
     check_bytes("node name", name.len(), limits::NODE_NAME)?;
     check_bytes("node address", address.len(), limits::ADDRESS)?;
-    check_tagged_addresses(tagged_addresses, String::len)?;
+    check_tagged_addresses(tagged_addresses, |address| address.len())?;
     check_meta(meta)
 }
 

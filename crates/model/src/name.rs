@@ -31,7 +31,12 @@ impl Folded {
 
     /// Like [`Folded::new`], but shares a name that is already in lower case instead of copying it.
     pub fn of(name: &Arc<str>) -> Folded {
-        if name.chars().any(char::is_uppercase) { Folded::new(name) } else { Folded(name.clone()) }
+        if has_capitals(name) { Folded::new(name) } else { Folded(name.clone()) }
+    }
+
+    /// Returns the string itself, for a row that has the same name and need not copy it.
+    pub fn as_shared(&self) -> &Arc<str> {
+        &self.0
     }
 
     pub fn as_str(&self) -> &str {
@@ -42,7 +47,13 @@ impl Folded {
 /// Returns the name in lower case, to look it up among `Folded` keys. Copies only if it has
 /// capitals.
 pub fn fold(name: &str) -> Cow<'_, str> {
-    if name.chars().any(char::is_uppercase) { name.to_lowercase().into() } else { name.into() }
+    if has_capitals(name) { name.to_lowercase().into() } else { name.into() }
+}
+
+fn has_capitals(name: &str) -> bool {
+    // Most names are ASCII, which needs no decoding.
+    name.bytes().any(|byte| matches!(byte, b'A'..=b'Z' | 0x80..))
+        && name.chars().any(char::is_uppercase)
 }
 
 impl Borrow<str> for Folded {
@@ -79,7 +90,7 @@ impl NodeName {
 
     /// Returns the form by which the node's row is keyed.
     pub fn folded(&self) -> Folded {
-        Folded::new(&self.0)
+        Folded::of(&self.0)
     }
 }
 

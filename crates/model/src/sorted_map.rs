@@ -44,6 +44,15 @@ impl<V> SortedMap<V> {
         self.iter().map(|(_, value)| value)
     }
 
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.0.iter_mut().map(|(_, value)| value)
+    }
+
+    /// Converts each value.
+    pub fn map<T>(self, mut convert: impl FnMut(V) -> T) -> SortedMap<T> {
+        SortedMap(self.0.into_iter().map(|(key, value)| (key, convert(value))).collect())
+    }
+
     /// Takes O(n). Collect many entries instead.
     pub fn insert(&mut self, key: String, value: V) {
         match self.position(&key) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use uuid::Uuid;
@@ -82,14 +83,14 @@ impl Config {
 }
 
 /// Returns the tagged addresses of a node, under Consul's names.
-fn tagged(lan: &str, wan: Option<IpAddr>) -> SortedMap<String> {
+fn tagged(lan: &str, wan: Option<IpAddr>) -> SortedMap<Arc<str>> {
     let wan = wan.map_or(lan.to_owned(), |ip| ip.to_string());
     let mut tagged = BTreeMap::new();
     for (side, address) in [("lan", lan), ("wan", &wan)] {
-        tagged.insert(side.to_owned(), address.to_owned());
+        tagged.insert(side.to_owned(), address.into());
         if let Ok(ip) = address.parse::<IpAddr>() {
             let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
-            tagged.insert(format!("{side}_{family}"), address.to_owned());
+            tagged.insert(format!("{side}_{family}"), address.into());
         }
     }
     tagged.into()

@@ -9,7 +9,7 @@ use super::sync::NOT_CHECKED_YET;
 /// result, a probe is critical.
 pub fn have_probes_run(node: &Folded, state: &State) -> bool {
     let is_open = |row: &CheckRow| {
-        let has_run = !row.output.is_empty() && row.output != NOT_CHECKED_YET;
+        let has_run = !row.output.is_empty() && &*row.output != NOT_CHECKED_YET;
         let is_probe = matches!(row.def.kind, CheckKind::Probe { .. });
         is_probe && row.status == Health::Critical && !has_run
     };

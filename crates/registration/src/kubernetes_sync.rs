@@ -192,7 +192,7 @@ fn plan(state: &State, node: &Folded, wanted: &Namespaces) -> (Vec<Update>, Opti
     let changed = selected.iter().filter(|(id, instance)| {
         let check = unready_check(instance);
         let listed = state.check(node, &check.id).map(|row| &row.def.name);
-        state.instance(node, id).is_none_or(|row| row.def != instance.def)
+        state.instance(node, id).is_none_or(|row| *row.def != instance.def)
             || listed != (!instance.is_ready).then_some(&check.name)
     });
     let is_listed = |name: &str| wanted.get(name).is_none_or(Option::is_some);

@@ -306,14 +306,14 @@ pub(super) fn runs_program(def: &CheckDef) -> bool {
 /// Returns whether an operation would change anything. A repeated registration needs no log entry.
 pub(super) fn changes(op: &CatalogOp, state: &State) -> bool {
     match op {
-        CatalogOp::PutInstance { node, def, source } => {
-            state.instance(node, &def.id).is_none_or(|row| row.def != *def || row.source != *source)
-        }
+        CatalogOp::PutInstance { node, def, source } => state
+            .instance(node, &def.id)
+            .is_none_or(|row| *row.def != *def || row.source != *source),
         CatalogOp::PutCheck { node, def, status, output, source } => {
             state.check(node, &def.id).is_none_or(|row| {
-                row.def != *def
+                *row.def != *def
                     || row.status != *status
-                    || row.output != *output
+                    || *row.output != **output
                     || row.source != *source
             })
         }

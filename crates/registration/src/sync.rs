@@ -105,7 +105,7 @@ fn adopt(local: &LocalState, state: &State, scope: &Scope, edits: &mut Vec<Edit>
     {
         if local.service(&row.def.id).is_none() {
             adopted.insert(row.def.id.clone());
-            edits.push(Edit::PutService(Service { def: row.def.clone(), source: Source::Api }));
+            edits.push(Edit::PutService(Service { def: (*row.def).clone(), source: Source::Api }));
         }
     }
     for row in scope.check_rows(state, node).into_iter().filter(|row| row.source == Source::Api) {
@@ -171,7 +171,7 @@ fn has_moved(local: &LocalState, row: &CheckRow, state: &State) -> bool {
     else {
         return false;
     };
-    let new = local.service(id).map_or(&old.def, |service| &service.def);
+    let new = local.service(id).map_or(&*old.def, |service| &service.def);
     endpoint(new, &local.node) != endpoint(&old.def, &node.def)
 }
 
@@ -184,7 +184,7 @@ pub(super) fn diff(local: &LocalState, state: &State, scope: &Scope) -> Vec<Cata
     }
     for service in scope.services(local) {
         let row = state.instance(node, &service.def.id);
-        if row.is_none_or(|row| row.def != service.def || row.source != service.source) {
+        if row.is_none_or(|row| *row.def != service.def || row.source != service.source) {
             ops.push(Edit::PutService(service.clone()).op(local));
         }
     }
@@ -196,7 +196,7 @@ pub(super) fn diff(local: &LocalState, state: &State, scope: &Scope) -> Vec<Cata
         }
     }
     for row in scope.check_rows(state, node) {
-        if is_left_over(row.source, is_outdated && row.output != NOT_APPROVED)
+        if is_left_over(row.source, is_outdated && &*row.output != NOT_APPROVED)
             && local.check(&row.def.id).is_none()
         {
             ops.push(Edit::RemoveCheck(row.def.id.clone()).op(local));
@@ -205,7 +205,7 @@ pub(super) fn diff(local: &LocalState, state: &State, scope: &Scope) -> Vec<Cata
     // No agent runs these checks. They must neither pass for ever nor keep an outdated reason of
     // failure.
     let left = scope.check_rows(state, node).into_iter().filter(|row| {
-        let is_reported = row.status == Health::Critical && row.output == NOT_APPROVED;
+        let is_reported = row.status == Health::Critical && &*row.output == NOT_APPROVED;
         row.source == Source::Api
             && !is_reported
             && !is_outdated
@@ -246,8 +246,8 @@ pub(super) fn drop_denied(
 pub(super) fn check_op(local: &LocalState, check: &Check, state: &State) -> Option<CatalogOp> {
     let node = &local.folded;
     match state.check(node, &check.def.id) {
-        Some(row) if row.def == publish(local, check) && row.source == check.source => {
-            let same = row.status == check.status && row.output == check.output;
+        Some(row) if *row.def == publish(local, check) && row.source == check.source => {
+            let same = row.status == check.status && *row.output == *check.output;
             (!same).then(|| check.report(node))
         }
         _ => Some(check.put(local)),

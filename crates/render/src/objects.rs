@@ -126,7 +126,7 @@ fn check_value(check: &CheckRow) -> Value {
         id => &*check.def.id,
         name => &*check.def.name,
         status => check.status.as_str(),
-        output => check.output.as_str(),
+        output => &*check.output,
     }
 }
 

@@ -110,7 +110,9 @@ impl State {
             Change::Lease(id, row) => _ = put_row(&mut self.leases, id, row.as_ref()),
             Change::Session(id, row) => self.sessions.apply_session(*id, row.as_ref(), touch),
             Change::LockDelay(key, delay) => self.sessions.apply_delay(key, *delay),
-            Change::Node(name, row) => self.catalog.apply_node(name, row.as_ref(), touch),
+            Change::Node(name, row) => {
+                self.catalog.apply_node(&self.shared_name(name), row.as_ref(), touch);
+            }
             Change::Instance(key, row) => self.catalog.apply_instance(key, row.as_ref(), touch),
             Change::Check(key, row) => self.catalog.apply_check(key, row.as_ref(), touch),
             Change::Compacted(revision) => match &mut self.history {
@@ -192,7 +194,7 @@ impl State {
         };
         if let Some(old) = put_row(table, &id, member.clone().map(Arc::new).as_ref()) {
             self.agent_names.remove(&(old.name.folded(), id));
-            self.agent_nonces.remove(&(old.nonce, id));
+            self.agent_nonces.remove(&(old.nonce.to_be_bytes(), id));
             self.upstreams.remove(&id);
         }
         if matches!(change, Change::Lost(_, None)) {
@@ -206,7 +208,7 @@ impl State {
     pub(super) fn index_agent(&mut self, id: NodeId) {
         for row in self.members.get(&id).into_iter().chain(self.lost.get(&id)) {
             self.agent_names.insert((row.name.folded(), id));
-            self.agent_nonces.insert((row.nonce, id));
+            self.agent_nonces.insert((row.nonce.to_be_bytes(), id));
             if row.role != Role::Edge {
                 self.upstreams.insert(id);
             }

@@ -3,32 +3,31 @@
 pub mod address_index;
 pub mod agent_health;
 pub mod catalog_rows;
+mod check_list;
 pub mod health_view;
 pub mod liveness_rows;
 pub mod recent_changes;
 pub mod row_table;
 pub mod sessions;
-mod shared_strings;
+pub mod sharing;
 pub mod summaries;
 pub mod user_events;
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 
 use remora_access::footprint::Tally;
 use remora_model::{Folded, Index, NodeId, fold};
 
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 use super::topic::{Topic, Touch};
+use super::tree::TreeSet;
 use address_index::AddressIndex;
 use agent_health::PRESENCE_CHECK;
+use check_list::CheckList;
 use row_table::RowTable;
 use summaries::Summaries;
-
-/// The checks of one node or instance, ordered by id. When many change together, the vector is
-/// copied once.
-pub(super) type Checks = Arc<Vec<Arc<CheckRow>>>;
 
 /// The tables of nodes, instances and checks, with their derived indexes.
 #[derive(Clone, Default)]
@@ -38,11 +37,11 @@ pub(super) struct Catalog {
     pub(super) checks: RowTable<Arc<CheckRow>>,
     /// Derived: the checks whose instance doesn't exist. A restore brings back checks that clients
     /// had attached to an agent's instance, even if the agent registers the instance only later.
-    orphans: OrdMap<InstanceKey, Checks>,
+    orphans: OrdMap<InstanceKey, CheckList>,
     /// Derived: the instances and indexes of each service, by name.
     pub(super) services: OrdMap<Folded, ServiceEntry>,
     /// Derived: the nodes of each agent.
-    pub(super) agents: OrdSet<(NodeId, Folded)>,
+    pub(super) agents: TreeSet<(NodeId, Folded)>,
     /// Derived: nodes and instances by address.
     pub(super) address_index: AddressIndex,
     /// Derived: tags by service, and checks by status.
@@ -57,7 +56,7 @@ pub(super) struct Catalog {
 pub(super) struct NodeEntry {
     pub(super) row: Arc<NodeRow>,
     /// Derived: the checks of the node itself.
-    pub(super) checks: Checks,
+    pub(super) checks: CheckList,
     /// The last change to its row or to an instance on it.
     pub(super) catalog_index: Index,
     /// The last change to its row, to an instance on it or to any check on it.
@@ -69,7 +68,7 @@ pub(super) struct NodeEntry {
 pub(super) struct InstanceEntry {
     pub(super) row: Arc<InstanceRow>,
     /// Derived: the checks of the instance itself.
-    pub(super) checks: Checks,
+    pub(super) checks: CheckList,
 }
 
 /// The instances of a service, and the indexes of blocking queries on it.
@@ -129,6 +128,8 @@ impl Catalog {
         row: Option<&Arc<NodeRow>>,
         touch: &mut Touch,
     ) {
+        let row = row.map(|row| sharing::copy(row, |row| sharing::share_node(name, row)));
+        let row = row.as_ref();
         touch.mark(&mut self.indexes.nodes, Topic::Nodes);
         let old = self.nodes.get(name).cloned();
         if let Some(agent) = old.as_ref().and_then(|old| old.row.def.agent) {
@@ -169,6 +170,8 @@ impl Catalog {
         row: Option<&Arc<InstanceRow>>,
         touch: &mut Touch,
     ) {
+        let row = row.map(|row| sharing::copy(row, |row| self.share_instance(row)));
+        let row = row.as_ref();
         let old = self.unlink_instance(&key.node, &key.id);
         let has_checks = old.as_ref().is_some_and(|old| !old.checks.is_empty());
         let (old, checks) = match old {
@@ -243,6 +246,8 @@ impl Catalog {
         row: Option<&Arc<CheckRow>>,
         touch: &mut Touch,
     ) {
+        let row = row.map(|row| sharing::copy(row, |row| self.share_check(row)));
+        let row = row.as_ref();
         touch.mark(&mut self.indexes.checks, Topic::Checks);
         let old = match row {
             Some(row) => self.checks.insert(row.clone()),
@@ -291,17 +296,17 @@ impl Catalog {
     ) {
         let Some(id) = instance else {
             if let Some(entry) = self.nodes.get_mut(&key.node) {
-                put_check(&mut entry.checks, &key.id, row);
+                entry.checks.put(&key.id, row);
             }
             return;
         };
         if let Some(mut entry) = self.unlink_instance(&key.node, id) {
-            put_check(&mut entry.checks, &key.id, row);
+            entry.checks.put(&key.id, row);
             return self.link_instance(entry);
         }
         let subject = InstanceKey { node: key.node.clone(), id: id.clone() };
         let mut checks = self.orphans.remove(&subject).unwrap_or_default();
-        put_check(&mut checks, &key.id, row);
+        checks.put(&key.id, row);
         if !checks.is_empty() {
             self.orphans.insert(subject, checks);
         }
@@ -392,17 +397,4 @@ impl ServiceEntry {
             ServiceChange::NodeCheck => {}
         }
     }
-}
-
-/// Inserts, replaces or removes a check, and keeps the order by id.
-fn put_check(checks: &mut Checks, id: &str, row: Option<&Arc<CheckRow>>) {
-    let place = checks.binary_search_by(|check| check.def.id.as_ref().cmp(id));
-    let checks = Arc::make_mut(checks);
-    let (at, replaced) = match place {
-        Ok(at) => (at, 1),
-        Err(at) => (at, 0),
-    };
-    // Most instances have one check, and a vector would allocate room for four.
-    checks.reserve_exact(usize::from(checks.is_empty() && row.is_some()));
-    checks.splice(at..at + replaced, row.cloned());
 }

@@ -129,7 +129,7 @@ impl Footprint for NodeRow {
         let def = &self.def;
         // DNS needs an index of the parent domains.
         let names = (2 + def.name.matches('.').count()) * (STRING + def.name.len());
-        let maps = pairs(&def.meta, String::len) + pairs(&def.tagged_addresses, String::len);
+        let maps = pairs(&def.meta, String::len) + pairs(&def.tagged_addresses, |it| it.len());
         NODE + names + 2 * def.uuid.len() + def.address.len() + maps
     }
 }

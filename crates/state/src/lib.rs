@@ -90,6 +90,7 @@ use mvcc::key_table::{Keys, Tombstones};
 use mvcc::recent_revisions::RecentRevisions;
 use prepared_query::Queries;
 use rotation::Rotation;
+use tree::TreeSet;
 
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
 pub use authorize::KeyRight;
@@ -167,9 +168,9 @@ pub struct State {
     /// Edges and relays that were removed from the members because they failed. They may rejoin.
     lost: OrdMap<NodeId, Arc<Member>>,
     /// Derived: the names of the members and of the lost members.
-    agent_names: OrdSet<(Folded, NodeId)>,
-    /// Derived: the join nonces of the members and of the lost members.
-    agent_nonces: OrdSet<(u128, NodeId)>,
+    agent_names: TreeSet<(Folded, NodeId)>,
+    /// Derived: their join nonces, as bytes: the alignment of a `u128` would add a third.
+    agent_nonces: TreeSet<([u8; 16], NodeId)>,
     /// Derived: the servers and relays among these agents. Edges may be a thousand times as many.
     upstreams: OrdSet<NodeId>,
     keys: Keys,
@@ -253,8 +254,8 @@ impl State {
             identity: Identity::default(),
             members: OrdMap::new(),
             lost: OrdMap::new(),
-            agent_names: OrdSet::new(),
-            agent_nonces: OrdSet::new(),
+            agent_names: TreeSet::default(),
+            agent_nonces: TreeSet::default(),
             upstreams: OrdSet::new(),
             keys: Keys::default(),
             tombstones: Tombstones::default(),
@@ -388,8 +389,14 @@ impl State {
     }
 
     fn ids_named(&self, name: &Folded) -> impl Iterator<Item = NodeId> {
-        let from_name = self.agent_names.range((name.clone(), NodeId(0))..);
+        let from_name = self.agent_names.from(move |(known, _)| known < name);
         from_name.take_while(move |(known, _)| known == name).map(|(_, id)| *id)
+    }
+
+    /// Returns a node's name. If an agent has that name too, the string is the agent's.
+    fn shared_name(&self, name: &Folded) -> Folded {
+        let agent = self.agent_names.from(|(known, _)| known < name).next();
+        agent.map(|(known, _)| known).filter(|known| *known == name).unwrap_or(name).clone()
     }
 
     /// Returns the lease, if it was granted and hasn't ended.

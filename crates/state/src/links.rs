@@ -211,7 +211,7 @@ impl State {
             linked_datacenter: Some(datacenter.clone()),
             view: self.view().map(|view| Arc::new(view.in_link(name))),
             // A remote node is not the local agent of the same name.
-            agent_names: OrdSet::new(),
+            agent_names: Default::default(),
             upstreams: OrdSet::new(),
             links: Links::new(),
             recent_changes: RecentChanges::default(),

@@ -161,7 +161,9 @@ impl State {
         // Below `Feature::Names`, only a check of the node tells.
         let has_said_so = || {
             self.checks_on_node(&member.name.folded()).any(|row| {
-                row.source == Source::System && row.status == Health::Critical && row.output == LEFT
+                row.source == Source::System
+                    && row.status == Health::Critical
+                    && &*row.output == LEFT
             })
         };
         member.role.follows()

@@ -161,7 +161,7 @@ pub struct NodeDef {
     pub uuid: String,
     /// An IP address or a host name.
     pub address: Arc<str>,
-    pub tagged_addresses: SortedMap<String>,
+    pub tagged_addresses: SortedMap<Arc<str>>,
     pub meta: SortedMap<String>,
     /// How long the agent may send no heartbeat before the node counts as failed.
     pub presence_ttl: Duration,
@@ -187,7 +187,8 @@ pub struct NodeRow {
 pub struct InstanceRow {
     /// The key of its node's row.
     pub node: Folded,
-    pub def: ServiceDef,
+    /// The instances of a service share it if they have the same one.
+    pub def: Arc<ServiceDef>,
     pub source: Source,
     pub create: Index,
     pub modified: Index,
@@ -198,10 +199,11 @@ pub struct InstanceRow {
 pub struct CheckRow {
     /// The key of its node's row.
     pub node: Folded,
-    pub def: CheckDef,
+    /// Shared like that of an instance.
+    pub def: Arc<CheckDef>,
     pub status: Health,
     /// The output of the last probe or of the application, at most `limits::CHECK_OUTPUT` bytes.
-    pub output: String,
+    pub output: Arc<str>,
     pub source: Source,
     pub create: Index,
     pub modified: Index,

@@ -14,6 +14,7 @@
 mod differences;
 mod heads;
 mod node;
+mod set;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,8 @@ use std::sync::Arc;
 use remora_model::Revision;
 
 use node::{Entries, Node};
+
+pub use set::TreeSet;
 
 /// The maximum number of items or children in a node. A write to a shared tree copies one node per
 /// level, at the cost of a reference count per entry. Narrower nodes would take more memory.

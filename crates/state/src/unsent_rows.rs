@@ -20,12 +20,13 @@ impl State {
         match op.clone() {
             CatalogOp::PutInstance { node, def, source } => {
                 let key = InstanceKey::new(&node, &def.id);
+                let def = Arc::new(def);
                 let row = InstanceRow { node, def, source, create: index, modified: index };
                 catalog.apply_instance(&key, Some(&Arc::new(row)), touch);
             }
             CatalogOp::PutCheck { node, def, status, output, source } => {
                 let key = CheckKey::new(&node, &def.id);
-                let (create, modified) = (index, index);
+                let (def, output, create, modified) = (Arc::new(def), output.into(), index, index);
                 let row = CheckRow { node, def, status, output, source, create, modified };
                 catalog.apply_check(&key, Some(&Arc::new(row)), touch);
             }

@@ -118,7 +118,7 @@ impl View {
         let mut row = is_held.then(|| row.clone())?;
         let kind = row.def.kind.without_target();
         if part != NodePart::Own && row.source != Source::Catalog && kind != row.def.kind {
-            Arc::make_mut(&mut row).def.kind = kind;
+            Arc::make_mut(&mut Arc::make_mut(&mut row).def).kind = kind;
         }
         Some(row)
     }

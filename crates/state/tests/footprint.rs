@@ -10,11 +10,12 @@ use remora_access::{
 };
 use remora_model::{
     AclId, Applied, CheckDef, CheckKind, ClusterTime, Digest, Folded, Health, HttpTarget, LeaseId,
-    NodeId, NodeName, QueryId, ServiceDef, SessionId, Source, Target,
+    NodeId, NodeName, QueryId, Role, ServiceDef, SessionId, Source, Target,
 };
 use remora_state::{
-    CatalogOp, ClusterBootstrap, Command, CommandRejected, KvCommand, MajorityCapacity, NodeDef,
-    Outcome, Proposal, Put, QueryDef, Resource, SessionDef, SnapshotScope, State,
+    Admission, CatalogOp, ClusterBootstrap, Command, CommandRejected, KvCommand, MajorityCapacity,
+    NodeDef, Outcome, PRESENT, Proposal, Put, QueryDef, Resource, SessionDef, SnapshotScope, State,
+    presence_check,
 };
 
 const COUNT: usize = 5000;
@@ -99,6 +100,53 @@ fn a_key_and_an_old_version_take_little_beyond_their_value() {
 fn an_instance_with_a_check_takes_less_than_a_kilobyte() {
     let instance = bytes_per_command(&mut bootstrapped(), register);
     assert!(instance <= 760, "an instance takes {instance} bytes");
+}
+
+/// Returns what a pod's sidecar adds to the cluster. A service has 20 pods.
+fn pod(number: usize) -> Vec<Command> {
+    let service = format!("service-{:04}", number / 20);
+    let name = format!("{service}-5d8f7c9b64-{number:05}");
+    let address = format!("10.1.{}.{}", number / 256, number % 256);
+    let admission = Admission {
+        nonce: number as u128,
+        role: Role::Edge,
+        ..ClusterBootstrap::unshared(NodeName::new(&name).unwrap()).founder
+    };
+    let tags = ["lan", "lan_ipv4", "wan", "wan_ipv4"];
+    let node = NodeDef {
+        name: name.as_str().into(),
+        agent: None,
+        uuid: format!("{number:036x}"),
+        address: address.as_str().into(),
+        tagged_addresses: tags.map(|tag| (tag.to_owned(), address.as_str().into())).into(),
+        meta: Default::default(),
+        presence_ttl: Duration::ZERO,
+    };
+    let def = ServiceDef::new(&service, &service);
+    let kind = CheckKind::probe(Target::Http(HttpTarget::get("")), Duration::ZERO, Duration::ZERO);
+    let mut probe = CheckDef::new(&format!("service:{service}"), "http", kind);
+    probe.service_id = Some(def.id.clone());
+    let put_check = |def, output| {
+        let (node, status) = (Folded::new(&name), Health::Passing);
+        CatalogOp::PutCheck { node, def, status, output, source: Source::Config }
+    };
+    let rows = vec![
+        CatalogOp::PutNode(node),
+        CatalogOp::PutInstance { node: Folded::new(&name), def, source: Source::Config },
+        put_check(presence_check(), PRESENT.to_owned()),
+        put_check(probe, format!("HTTP GET http://{address}:8080/health: 200 OK Output: ok")),
+    ];
+    vec![Command::AddMember(admission), Command::Catalog(rows)]
+}
+
+#[test]
+fn the_pods_of_a_service_share_what_they_have_in_common() {
+    let mut server = bootstrapped();
+    let logged = allocation_counter::measure(|| {
+        (1..=COUNT).flat_map(pod).for_each(|command| apply(&mut server, command));
+    });
+    let pod = logged.bytes_current as usize / COUNT;
+    assert!(pod <= 1450, "a pod takes {pod} bytes");
 }
 
 /// Returns a registration whose three rows are edited.

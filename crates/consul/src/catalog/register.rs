@@ -166,7 +166,7 @@ pub fn node_def(fields: &mut Fields, meta_field: &str) -> Result<NodeDef, Decode
         agent: None,
         uuid: fields.string(&["ID"])?,
         address: fields.string(&["Address"])?.into(),
-        tagged_addresses: fields.map(&["TaggedAddresses"])?,
+        tagged_addresses: fields.map(&["TaggedAddresses"])?.map(Into::into),
         meta: fields.map(&[meta_field])?,
         presence_ttl: Duration::ZERO,
     };

@@ -97,7 +97,7 @@ fn of_node<'a>(row: &'a NodeRow, datacenter: &'a str, name: &str) -> Datum<'a> {
         "Address" => Datum::Text(&def.address),
         "Datacenter" => Datum::Text(datacenter),
         "Meta" => Datum::TextMap(&def.meta),
-        "TaggedAddresses" => Datum::TextMap(&def.tagged_addresses),
+        "TaggedAddresses" => Datum::NodeAddresses(&def.tagged_addresses),
         _ => Datum::Nothing,
     }
 }
@@ -162,7 +162,7 @@ impl Row for Instance<'_> {
             "Node" => Datum::Part(Box::new(Node { row: node, datacenter: self.datacenter })),
             "Service" => Datum::Part(Box::new(Service(instance))),
             "Checks" => {
-                let (node, def) = (&*node.def.name, Some(&instance.def));
+                let (node, def) = (&*node.def.name, Some(&*instance.def));
                 let of_node = node_checks.iter().map(|row| Check::new(row, node, None).boxed());
                 let own = checks.iter().map(|row| Check::new(row, node, def).boxed());
                 Datum::Parts(of_node.chain(own).collect())

@@ -135,7 +135,13 @@ fn service(id: &str) -> InstanceRow {
             def.meta.insert("env".to_owned(), "test".to_owned());
         }
     }
-    InstanceRow { node: Folded::new("n"), def, source: Source::Api, create: 1, modified: 1 }
+    InstanceRow {
+        node: Folded::new("n"),
+        def: def.into(),
+        source: Source::Api,
+        create: 1,
+        modified: 1,
+    }
 }
 
 #[test]
@@ -204,9 +210,9 @@ fn filters_match_like_consuls() {
 fn check(id: &str, status: Health) -> std::sync::Arc<CheckRow> {
     std::sync::Arc::new(CheckRow {
         node: Folded::new("fn"),
-        def: CheckDef::new(id, id, CheckKind::Static),
+        def: CheckDef::new(id, id, CheckKind::Static).into(),
         status,
-        output: String::new(),
+        output: "".into(),
         source: Source::Catalog,
         create: 1,
         modified: 1,
@@ -350,7 +356,7 @@ proptest! {
     fn answers_are_those_of_the_model(tree in simple(), port in 0..3i32) {
         let checked = typecheck(&parse(&tree.to_string()).unwrap(), schema::SERVICE).unwrap();
         let mut row = service("f2");
-        row.def.port = port;
+        std::sync::Arc::make_mut(&mut row.def).port = port;
         prop_assert_eq!(checked.holds(&Service(&row)), model(&tree, port), "{}", tree);
     }
 

@@ -51,7 +51,7 @@ async fn a_reload_keeps_overridden_tags() {
     let harness = Harness::open(file.clone()).await;
     let node = Folded::new(NODE);
     for id in ["pg", "web"] {
-        let mut def = harness.state().instance(&node, id).unwrap().def.clone();
+        let mut def = (*harness.state().instance(&node, id).unwrap().def).clone();
         def.tags = vec!["primary".into()];
         harness.catalog(CatalogOp::PutInstance { node: node.clone(), def, source: Config }).await;
     }

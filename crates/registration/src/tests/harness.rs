@@ -95,7 +95,7 @@ impl Harness {
     /// Returns the status and output of a check; none if it is not in the catalog.
     pub(super) fn check(&self, id: &str) -> Option<(Health, String)> {
         let state = self.state();
-        state.check(&Folded::new(NODE), id).map(|row| (row.status, row.output.clone()))
+        state.check(&Folded::new(NODE), id).map(|row| (row.status, row.output.to_string()))
     }
 
     pub(super) fn status(&self, id: &str) -> Option<Health> {

@@ -108,12 +108,12 @@ impl Worker {
             let id = &row.def.id;
             let newer = unsent.iter().find(|it| it.check == *id && row.modified <= it.after);
             let (status, output) =
-                newer.map_or((row.status, &row.output), |it| (it.status, &it.output));
+                newer.map_or((row.status, &*row.output), |it| (it.status, &it.output));
             let is_resumed =
                 stayed_in_service(&self.local, row, state) && self.runner.resume(id, status);
             let is_latest = newer.is_some() && !self.unsent.checks.contains(id);
             if is_resumed || is_latest && !self.local.supervises_app {
-                self.record_result(id.clone(), status, output.clone(), Instant::now());
+                self.record_result(id.clone(), status, output.to_owned(), Instant::now());
             }
         }
     }

@@ -74,7 +74,7 @@ struct Entry {
     #[serde(default)]
     node_meta: BTreeMap<String, String>,
     #[serde(default)]
-    tagged_addresses: BTreeMap<String, String>,
+    tagged_addresses: BTreeMap<String, Arc<str>>,
     service: Service,
     checks: Vec<Check>,
 }

@@ -4,13 +4,13 @@ use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 
-use remora_model::{Folded, Revision};
+use remora_model::{Folded, Revision, fold};
 
 use crate::State;
 use crate::rows::{InstanceRow, NodeRow};
-use crate::tree::{Item, Tree};
+use crate::tree::{Item, Iter, Tree, TreeSet};
 
 /// An instance with its own address.
 #[derive(Clone)]
@@ -32,16 +32,27 @@ impl Item for AtAddress {
     }
 }
 
+impl Item for Arc<NodeRow> {
+    fn revision(&self) -> Revision {
+        self.modified.cast_signed()
+    }
+}
+
+fn order_by_id(left: &NodeRow, right: &NodeRow) -> Ordering {
+    let (left, right) = (&left.def, &right.def);
+    fold(&left.uuid).cmp(&fold(&right.uuid)).then_with(|| fold(&left.name).cmp(&fold(&right.name)))
+}
+
 /// An index of the catalog by address, so that lookups by address don't scan it.
 #[derive(Clone, Default)]
 pub struct AddressIndex {
-    nodes: OrdSet<(IpAddr, Folded)>,
+    nodes: TreeSet<(IpAddr, Folded)>,
     /// Only instances with an address of their own.
     instances: Tree<AtAddress>,
     /// The suffixes of node names after each dot, with the number of nodes that have them.
     parent_domains: OrdMap<Folded, u32>,
-    /// The IDs and names of the nodes that have an ID.
-    node_ids: OrdSet<(Folded, Folded)>,
+    /// The nodes that have an ID, in the order of [`order_by_id`].
+    node_ids: Tree<Arc<NodeRow>>,
 }
 
 impl AddressIndex {
@@ -55,17 +66,14 @@ impl AddressIndex {
         let ip = |row: &Arc<NodeRow>| row.def.address.parse::<IpAddr>().ok();
         let (was, is) = (old.and_then(ip), new.and_then(ip));
         if was != is {
-            was.and_then(|ip| self.nodes.remove(&(ip, name.clone())));
-            is.and_then(|ip| self.nodes.insert((ip, name.clone())));
+            was.into_iter().for_each(|ip| self.nodes.remove(&(ip, name.clone())));
+            is.into_iter().for_each(|ip| self.nodes.insert((ip, name.clone())));
         }
-        let id = |row: &Arc<NodeRow>| {
-            (!row.def.uuid.is_empty()).then(|| (Folded::new(&row.def.uuid), name.clone()))
-        };
-        if let Some(entry) = old.and_then(id) {
-            self.node_ids.remove(&entry);
+        if let Some(old) = old.filter(|row| !row.def.uuid.is_empty()) {
+            self.node_ids.remove(None, |known| order_by_id(known, old));
         }
-        if let Some(entry) = new.and_then(id) {
-            self.node_ids.insert(entry);
+        if let Some(new) = new.filter(|row| !row.def.uuid.is_empty()) {
+            self.node_ids.insert(new.clone(), |known, new| order_by_id(known, new));
         }
         if old.is_some() != new.is_some() {
             for (at, _) in name.as_str().match_indices('.') {
@@ -73,6 +81,12 @@ impl AddressIndex {
                 self.count(part, new.is_some());
             }
         }
+    }
+
+    /// Returns the nodes from the first one whose ID is not below `id`, ignoring case.
+    fn nodes_from_id(&self, id: &Folded) -> Iter<'_, Arc<NodeRow>> {
+        let first = self.node_ids.rank(None, |known| *fold(&known.def.uuid) < *id.as_str());
+        self.node_ids.range(first..self.node_ids.len())
     }
 
     fn count(&mut self, part: Folded, one_more: bool) {
@@ -101,8 +115,7 @@ impl AddressIndex {
 impl State {
     /// Returns the nodes with this address, ordered by folded name.
     pub fn nodes_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<NodeRow>> {
-        let first = (ip, Folded::new(""));
-        let found = self.catalog.address_index.nodes.range(first..);
+        let found = self.catalog.address_index.nodes.from(move |(at, _)| *at < ip);
         found
             .take_while(move |(at, _)| *at == ip)
             .filter_map(|(_, name)| self.catalog.nodes.get(name).map(|entry| &entry.row))
@@ -111,10 +124,10 @@ impl State {
     /// Returns the nodes with this ID, in upper or lower case. Older releases allowed several.
     pub fn nodes_with_id(&self, id: &str) -> Vec<(Folded, Arc<NodeRow>)> {
         let id = Folded::new(id);
-        let found = self.catalog.address_index.node_ids.range((id.clone(), Folded::new(""))..);
+        let found = self.catalog.address_index.nodes_from_id(&id);
         found
-            .take_while(|(other, _)| *other == id)
-            .filter_map(|(_, name)| Some((name.clone(), self.catalog.nodes.get(name)?.row.clone())))
+            .take_while(|row| fold(&row.def.uuid) == id.as_str())
+            .map(|row| (Folded::of(&row.def.name), row.clone()))
             .collect()
     }
 
@@ -124,10 +137,10 @@ impl State {
         prefix: &str,
     ) -> impl Iterator<Item = (&'a Folded, &'a Arc<NodeRow>)> {
         let folded = Folded::new(prefix);
-        let found = self.catalog.address_index.node_ids.range((folded.clone(), Folded::new(""))..);
+        let found = self.catalog.address_index.nodes_from_id(&folded);
         found
-            .take_while(move |(id, _)| id.as_str().starts_with(folded.as_str()))
-            .filter_map(|(_, name)| self.node_named(name))
+            .take_while(move |row| fold(&row.def.uuid).starts_with(folded.as_str()))
+            .filter_map(|row| self.node_named(&Folded::of(&row.def.name)))
             .filter(move |(_, row)| row.def.uuid.starts_with(prefix))
     }
 

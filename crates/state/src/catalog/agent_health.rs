@@ -92,7 +92,7 @@ impl State {
     pub fn nodes_of_agent(&self, agent: NodeId) -> impl Iterator<Item = &Folded> {
         self.catalog
             .agents
-            .range((agent, Folded::new(""))..)
+            .from(move |(owner, _)| *owner < agent)
             .take_while(move |(owner, _)| *owner == agent)
             .map(|(_, node)| node)
     }

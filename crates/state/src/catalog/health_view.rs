@@ -136,9 +136,10 @@ impl State {
         status: Health,
         output: &str,
     ) {
-        let row = state.check(node, id).filter(|row| row.status != status || row.output != output);
+        let row =
+            state.check(node, id).filter(|row| row.status != status || *row.output != *output);
         let Some(row) = row else { return };
-        let row = Arc::new(CheckRow { status, output: output.to_owned(), ..CheckRow::clone(row) });
+        let row = Arc::new(CheckRow { status, output: output.into(), ..CheckRow::clone(row) });
         let touch = &mut Touch::at(state.index);
         Arc::make_mut(state).catalog.apply_check(&CheckKey::new(node, id), Some(&row), touch);
     }

@@ -73,9 +73,10 @@ impl<T: OnNode> RowTable<T> {
         self.0.get(None, |row| key_of(row).cmp(&(node, id)))
     }
 
-    /// Returns the row with this key, or else the one before it.
-    pub fn at_or_before(&self, node: &Folded, id: &str) -> Option<&T> {
-        self.0.last_where(None, |row| key_of(row) <= (node, id))
+    /// Returns the row before this key, and the next two. The first of those has the key, if any has.
+    pub fn around(&self, node: &Folded, id: &str) -> Iter<'_, T> {
+        let rank = self.0.rank(None, |row| key_of(row) < (node, id));
+        self.0.range(rank.saturating_sub(1)..rank + 2)
     }
 
     /// Returns the highest index at which one of the rows was written.

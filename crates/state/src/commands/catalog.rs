@@ -102,7 +102,7 @@ fn put_instance(
     }
     state.check_service_on(node, &def.name)?;
     let old = state.instance(node, &def.id).cloned();
-    if old.as_ref().is_some_and(|old| old.def == *def && old.source == source) {
+    if old.as_ref().is_some_and(|old| *old.def == *def && old.source == source) {
         return Ok(());
     }
     if source != Source::Catalog && old.as_ref().is_some_and(|old| state.is_mirrored_instance(old))
@@ -110,9 +110,8 @@ fn put_instance(
         take_over::remove_checks(change_set, node, &def.id);
     }
     let create = old.map_or(index, |old| old.create);
-    let (node, def) = (node.clone(), def.clone());
-    let mut row = InstanceRow { node, def, source, create, modified: index };
-    change_set.state().catalog.share_instance_strings(&mut row);
+    let (node, def) = (node.clone(), Arc::new(def.clone()));
+    let row = InstanceRow { node, def, source, create, modified: index };
     let key = InstanceKey { node: row.node.clone(), id: row.def.id.clone() };
     change_set.push(Change::Instance(key, Some(Arc::new(row))));
     Ok(())
@@ -143,15 +142,14 @@ fn put_check(
         _ => output,
     };
     let same = old.as_ref().is_some_and(|old| {
-        old.def == *def && old.status == status && old.output == output && old.source == source
+        *old.def == *def && old.status == status && *old.output == *output && old.source == source
     });
     if same {
         return Ok(());
     }
     let create = old.map_or(index, |old| old.create);
-    let (node, def, output) = (node.clone(), def.clone(), output.to_owned());
-    let mut row = CheckRow { node, def, status, output, source, create, modified: index };
-    state.catalog.share_check_strings(&mut row);
+    let (node, def, output) = (node.clone(), Arc::new(def.clone()), output.into());
+    let row = CheckRow { node, def, status, output, source, create, modified: index };
     let key = CheckKey { node: row.node.clone(), id: row.def.id.clone() };
     change_set.push(Change::Check(key, Some(Arc::new(row))));
     Ok(())
@@ -167,11 +165,10 @@ pub(super) fn report(
     let index = change_set.index();
     let key = CheckKey::new(node, check);
     let Some(old) = change_set.state().check(node, check).cloned() else { return };
-    if old.status == status && old.output == output {
+    if old.status == status && *old.output == *output {
         return;
     }
-    let row =
-        CheckRow { status, output: output.to_owned(), modified: index, ..CheckRow::clone(&old) };
+    let row = CheckRow { status, output: output.into(), modified: index, ..CheckRow::clone(&old) };
     change_set.push(Change::Check(key, Some(Arc::new(row))));
 }
 

@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use remora_model::{Folded, Index};
 
+use crate::catalog::sharing::share_node;
 use crate::catalog::{Catalog, InstanceEntry, NodeEntry};
 use crate::rows::{CheckKey, CheckRow, InstanceRow, NodeRow};
 
 impl Catalog {
     /// Adds a node. Nodes must be loaded before instances, and these before checks.
-    pub fn load_node(&mut self, name: Folded, row: Arc<NodeRow>) {
+    pub fn load_node(&mut self, name: Folded, mut row: Arc<NodeRow>) {
+        if let Some(row) = Arc::get_mut(&mut row) {
+            share_node(&name, row);
+        }
         if let Some(agent) = row.def.agent {
             self.agents.insert((agent, name.clone()));
         }
@@ -22,7 +26,7 @@ impl Catalog {
 
     pub fn load_instance(&mut self, mut row: Arc<InstanceRow>) {
         if let Some(row) = Arc::get_mut(&mut row) {
-            self.share_instance_strings(row);
+            self.share_instance(row);
         }
         self.tally.replace(None, Some(&row));
         self.address_index.move_instance(None, Some(&row));
@@ -32,7 +36,7 @@ impl Catalog {
 
     pub fn load_check(&mut self, mut row: Arc<CheckRow>) {
         if let Some(row) = Arc::get_mut(&mut row) {
-            self.share_check_strings(row);
+            self.share_check(row);
         }
         let key = CheckKey { node: row.node.clone(), id: row.def.id.clone() };
         self.attach_check(&key, row.def.service_id.as_ref(), Some(&row));

@@ -243,7 +243,9 @@ impl Tables {
             }),
             TOMBSTONES => each(rows, |(key, row): (Key, Tombstone)| state.add_tombstone(&key, row)),
             LEASES => load(rows, &mut state.leases),
-            NODES => each(rows, |(name, row)| state.catalog.load_node(name, row)),
+            NODES => {
+                each(rows, |(name, row)| state.catalog.load_node(state.shared_name(&name), row))
+            }
             INSTANCES => each(rows, |(_, row): (InstanceKey, _)| state.catalog.load_instance(row)),
             CHECKS => each(rows, |(_, row): (CheckKey, _)| state.catalog.load_check(row)),
             NODE_INDEXES => each(rows, |(name, indexes): (Folded, [Index; 2])| {

@@ -142,7 +142,7 @@ fn instance_rows(model: &Model) -> Vec<InstanceRow> {
     let rows = model.instances.all().into_iter();
     rows.map(|(key, found)| InstanceRow {
         node: key.node,
-        def: found.value.0,
+        def: found.value.0.into(),
         source: found.value.1,
         create: found.create,
         modified: found.modified,
@@ -154,9 +154,9 @@ fn check_rows(model: &Model) -> Vec<CheckRow> {
     let rows = model.checks.all().into_iter();
     rows.map(|(key, found)| CheckRow {
         node: key.node,
-        def: found.value.def,
+        def: found.value.def.into(),
         status: found.value.status,
-        output: found.value.output,
+        output: found.value.output.into(),
         source: found.value.source,
         create: found.create,
         modified: found.modified,

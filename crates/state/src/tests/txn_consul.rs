@@ -207,13 +207,27 @@ fn result_row(model: &Model, op: &ConsulTxnOp) -> Option<ConsulTxnRow> {
             let found = model.instances.get(key)?;
             let ((def, source), node) = (found.value, key.node.clone());
             let (create, modified) = (found.create, found.modified);
-            ConsulTxnRow::Instance(Arc::new(InstanceRow { node, def, source, create, modified }))
+            ConsulTxnRow::Instance(Arc::new(InstanceRow {
+                node,
+                def: def.into(),
+                source,
+                create,
+                modified,
+            }))
         }
         ConsulTxnOp::Check(key, _) => {
             let found = model.checks.get(key)?;
             let super::model::Check { def, status, output, source } = found.value;
             let (node, create, modified) = (key.node.clone(), found.create, found.modified);
-            let row = CheckRow { node, def, status, output, source, create, modified };
+            let row = CheckRow {
+                node,
+                def: def.into(),
+                status,
+                output: output.into(),
+                source,
+                create,
+                modified,
+            };
             ConsulTxnRow::Check(Arc::new(row))
         }
     })

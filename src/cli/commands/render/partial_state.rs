@@ -93,7 +93,13 @@ impl PartialState {
         let put = |key: &InstanceKey, tags: &[Arc<str>]| {
             let def = ServiceDef { tags: tags.to_vec(), ..ServiceDef::new(&key.id, &service.name) };
             let node = key.node.clone();
-            let row = InstanceRow { node, def, source: Source::Catalog, create: 0, modified: 0 };
+            let row = InstanceRow {
+                node,
+                def: def.into(),
+                source: Source::Catalog,
+                create: 0,
+                modified: 0,
+            };
             Change::Instance(key.clone(), Some(Arc::new(row)))
         };
         // The caller may see a service without any of its nodes, so the tags are on no node.

@@ -221,7 +221,7 @@ impl Node {
     /// Fails if Remora would not accept the node or something on it.
     pub(super) fn check_limits(&self, feature_level: u32) -> anyhow::Result<()> {
         let row = &self.own.row;
-        let tagged = row.strings("TaggedAddresses");
+        let tagged = row.strings("TaggedAddresses").map(Into::into);
         catalog_limits::check_node(
             self.name(),
             row.text("Address"),

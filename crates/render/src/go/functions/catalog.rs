@@ -1,5 +1,6 @@
 //! Functions that read services, their instances and nodes.
 
+use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -183,7 +184,9 @@ pub(super) fn meta(given: &Meta) -> Value {
 }
 
 /// Returns a `map[string]string`.
-pub(super) fn texts<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Value {
+pub(super) fn texts<'a, T: Deref<Target = str> + 'a>(
+    entries: impl Iterator<Item = (&'a String, &'a T)>,
+) -> Value {
     map_or_nil(TEXT_MAP, entries.map(|(key, it)| (Key::text(key), Value::text(&**it))).collect())
 }
 

@@ -146,7 +146,7 @@ impl Instance {
             ("Name", Value::text(check.def.name.clone())),
             ("Status", Value::text(check.status.as_str())),
             ("Notes", Value::text(check.def.notes.as_str())),
-            ("Output", Value::text(check.output.as_str())),
+            ("Output", Value::text(&*check.output)),
             ("ServiceID", Value::text(id)),
             ("ServiceName", Value::text(name)),
             ("ServiceTags", Value::list_of(TEXTS, tags.into_iter().map(Value::text).collect())),

@@ -1,0 +1,96 @@
+//! Lets a new row share what it has in common with the rows around it. The pods of a workload differ
+//! in little more than their names and addresses, and every sidecar holds all of them.
+//!
+//! Only adjacent rows are compared, so there is no table of shared values to maintain. The names of
+//! similar nodes are similar too, which makes their rows adjacent.
+
+use std::sync::Arc;
+
+use remora_model::{CheckDef, Folded, ServiceDef, fold};
+
+use super::{Catalog, InstanceEntry};
+use crate::rows::{CheckRow, InstanceRow, NodeRow};
+
+/// Returns a copy of a row, edited by `share`. The original belongs to a change, which is dropped later.
+pub(super) fn copy<R: Clone>(row: &Arc<R>, share: impl FnOnce(&mut R)) -> Arc<R> {
+    let mut row = R::clone(row);
+    share(&mut row);
+    Arc::new(row)
+}
+
+pub(crate) fn share_node(name: &Folded, NodeRow { def, .. }: &mut NodeRow) {
+    share(&mut def.name, name.as_shared());
+    def.tagged_addresses.values_mut().for_each(|tagged| share(tagged, &def.address));
+}
+
+impl Catalog {
+    pub(crate) fn share_instance(&self, InstanceRow { node, def, .. }: &mut InstanceRow) {
+        let node_entry = self.nodes.get_key_value(node);
+        if let Some((name, _)) = node_entry {
+            *node = name.clone();
+        }
+        if let Some(same) = self.siblings(node, def).find(|it| it.row.def == *def) {
+            *def = same.row.def.clone();
+            return;
+        }
+        let sibling = self.siblings(node, def).next();
+        let def = Arc::make_mut(def);
+        if let Some((_, entry)) = node_entry {
+            share(&mut def.address, &entry.row.def.address);
+        }
+        if let Some(sibling) = sibling.map(|it| &it.row.def) {
+            share(&mut def.name, &sibling.name);
+            share(&mut def.id, &sibling.id);
+            share(&mut def.address, &sibling.address);
+            def.tags.iter_mut().zip(&sibling.tags).for_each(|(tag, known)| share(tag, known));
+        }
+    }
+
+    pub(crate) fn share_check(&self, CheckRow { node, def, output, .. }: &mut CheckRow) {
+        if let Some((name, _)) = self.nodes.get_key_value(node) {
+            *node = name.clone();
+        }
+        if let Some(same) = self.check_defined_as(node, def) {
+            *def = same.def.clone();
+            return share(output, &same.output);
+        }
+        let def = Arc::make_mut(def);
+        if let Some(id) = &mut def.service_id
+            && let Some(instance) = self.instances.get(node, id)
+        {
+            *id = instance.row.def.id.clone();
+        }
+        share(&mut def.name, &def.id);
+        if let Some(neighbor) = self.checks.around(node, &def.id).next() {
+            share(&mut def.name, &neighbor.def.name);
+            share(output, &neighbor.output);
+        }
+    }
+
+    /// Returns an instance's current version, and its neighbors among those of its service.
+    fn siblings(
+        &self,
+        node: &Folded,
+        def: &ServiceDef,
+    ) -> impl Iterator<Item = &InstanceEntry> + use<'_> {
+        let service = self.services.get(&*fold(&def.name));
+        service.map(|service| service.instances.around(node, &def.id)).into_iter().flatten()
+    }
+
+    /// Looks for an equal definition on the check's own instance or node, and on the adjacent ones.
+    fn check_defined_as(&self, node: &Folded, def: &CheckDef) -> Option<&Arc<CheckRow>> {
+        let Some(id) = &def.service_id else {
+            let before = self.nodes.range::<_, Folded>(..node).next_back();
+            let mut nodes = before.into_iter().chain(self.nodes.range::<_, Folded>(node..).take(2));
+            return nodes.find_map(|(_, it)| it.checks.get(&def.id).filter(|it| *it.def == *def));
+        };
+        let mut instances = self.siblings(node, &self.instances.get(node, id)?.row.def);
+        instances.find_map(|it| it.checks.get(&def.id).filter(|it| *it.def == *def))
+    }
+}
+
+fn share(own: &mut Arc<str>, known: &Arc<str>) {
+    if own == known {
+        *own = known.clone();
+    }
+}
