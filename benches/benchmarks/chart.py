@@ -22,7 +22,7 @@ class Row(NamedTuple):
 
 # The rows do not depend on who wins.
 ROWS = [
-    Row("CPU time per proxied HTTP/1 request", "proxy", "http-64", CPU, " µs", "haproxy"),
+    Row("CPU time per proxied HTTP/1 call", "proxy", "http-64", CPU, " µs", "haproxy"),
     Row("CPU time per proxied gRPC call", "proxy", "grpc", CPU, " µs", "haproxy"),
     Row("Latency that the proxy adds", "sidecar", "latency", ADDED_LATENCY, " µs", "haproxy"),
     Row("Service lookups over HTTP", "lookup", "health-64", RATE, "/s", "consul"),
