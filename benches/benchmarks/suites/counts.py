@@ -1,11 +1,12 @@
-"""Instructions, system calls and bytes. Unlike times, they show a change of 2 %, also on a busy machine.
+"""Instructions, system calls and bytes. Unlike times, they show a change of 2 %.
 
 The agents have one worker, and run under Callgrind with 64 requests in flight, or 32 puts. All processes take
 turns on one core, which fixes the batches, and needs root. target/profiles gets each agent's profile for
 callgrind_annotate.
 
 proxy-grpc, proxy-http   a call through an upstream, as in proxy:grpc and proxy:http-64
-grpc-get, grpc-put       a linearizable get and a put, summed over --servers servers
+grpc-get, grpc-put       a linearizable get and a put, summed over --servers servers. Raft's batches also
+                         depend on timers, so two runs of the puts can differ by a tenth
 dns, lookup              an A query and a request for /v1/health/service, among 1,000 services of 3 instances
 pods                     the memory that each of SIZE pods takes in a sidecar without policies
 edges                    the memory that each of SIZE connected edges takes in its server
