@@ -83,7 +83,7 @@ fn the_grace_period_holds_the_shutdown_delay_and_the_open_requests() {
 
 #[test]
 fn each_memory_request_lies_between_the_idle_use_and_the_limit() {
-    let idle = documented_size("README.md", "resident memory of an idle server |");
+    let idle = documented_size("docs/reference/performance.md", "An idle server takes");
     for (request, limit) in [
         ("resources.requests.memory", "resources.limits.memory"),
         ("sidecar.resources.requests.memory", "sidecar.resources.limits.memory"),
