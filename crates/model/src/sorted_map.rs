@@ -2,30 +2,53 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::iter::Zip;
 use std::ops::Index;
+use std::slice;
+use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A map that is stored as a sorted slice, and encoded like any other map. A `BTreeMap` allocates
+/// A map that is stored as sorted slices, and encoded like any other map. A `BTreeMap` allocates
 /// more than 500 bytes for its first entry, which is more than the rest of an instance takes.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SortedMap<V>(Box<[(String, V)]>);
+pub struct SortedMap<V>(Option<Box<Entries<V>>>);
+
+/// The entries of a map that is not empty.
+#[derive(Clone, PartialEq, Eq)]
+struct Entries<V> {
+    /// Apart from the values, so that maps with the same keys can share them.
+    keys: Arc<[String]>,
+    values: Box<[V]>,
+}
 
 impl<V> SortedMap<V> {
     pub fn new() -> SortedMap<V> {
-        SortedMap(Box::default())
+        SortedMap(None)
+    }
+
+    fn from_sorted(entries: impl IntoIterator<Item = (String, V)>) -> SortedMap<V> {
+        let (keys, values): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
+        let has_entries = !keys.is_empty();
+        SortedMap(
+            has_entries.then(|| Box::new(Entries { keys: keys.into(), values: values.into() })),
+        )
+    }
+
+    fn slices(&self) -> (&[String], &[V]) {
+        self.0.as_ref().map_or((&[], &[]), |entries| (&entries.keys, &entries.values))
     }
 
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.slices().0.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_none()
     }
 
     pub fn get(&self, key: &str) -> Option<&V> {
-        self.position(key).ok().map(|at| &self.0[at].1)
+        self.position(key).ok().map(|at| &self.slices().1[at])
     }
 
     pub fn contains_key(&self, key: &str) -> bool {
@@ -37,27 +60,39 @@ impl<V> SortedMap<V> {
     }
 
     pub fn keys(&self) -> impl Iterator<Item = &String> {
-        self.iter().map(|(key, _)| key)
+        self.slices().0.iter()
     }
 
     pub fn values(&self) -> impl Iterator<Item = &V> {
-        self.iter().map(|(_, value)| value)
+        self.slices().1.iter()
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.0.iter_mut().map(|(_, value)| value)
+        self.0.iter_mut().flat_map(|entries| &mut entries.values)
     }
 
     /// Converts each value.
-    pub fn map<T>(self, mut convert: impl FnMut(V) -> T) -> SortedMap<T> {
-        SortedMap(self.0.into_iter().map(|(key, value)| (key, convert(value))).collect())
+    pub fn map<T>(self, convert: impl FnMut(V) -> T) -> SortedMap<T> {
+        SortedMap(self.0.map(|entries| {
+            let Entries { keys, values } = *entries;
+            Box::new(Entries { keys, values: values.into_iter().map(convert).collect() })
+        }))
+    }
+
+    /// Frees this map's keys if another map has the same ones, and uses those instead.
+    pub fn share_keys(&mut self, other: &SortedMap<V>) {
+        if let (Some(own), Some(other)) = (&mut self.0, &other.0)
+            && own.keys == other.keys
+        {
+            own.keys = other.keys.clone();
+        }
     }
 
     /// Takes O(n). Collect many entries instead.
     pub fn insert(&mut self, key: String, value: V) {
-        match self.position(&key) {
-            Ok(at) => self.0[at].1 = value,
-            Err(at) => self.edit(|entries| entries.insert(at, (key, value))),
+        match (self.position(&key), &mut self.0) {
+            (Ok(at), Some(entries)) => entries.values[at] = value,
+            (Ok(at) | Err(at), _) => self.edit(|entries| entries.insert(at, (key, value))),
         }
     }
 
@@ -68,13 +103,16 @@ impl<V> SortedMap<V> {
     }
 
     fn position(&self, key: &str) -> Result<usize, usize> {
-        self.0.binary_search_by(|(known, _)| known.as_str().cmp(key))
+        self.slices().0.binary_search_by(|known| known.as_str().cmp(key))
     }
 
     fn edit(&mut self, edit: impl FnOnce(&mut Vec<(String, V)>)) {
-        let mut entries = std::mem::take(&mut self.0).into_vec();
+        let mut entries = Vec::new();
+        if let Some(old) = self.0.take() {
+            entries.extend(old.keys.iter().cloned().zip(old.values));
+        }
         edit(&mut entries);
-        self.0 = entries.into();
+        *self = SortedMap::from_sorted(entries);
     }
 }
 
@@ -95,17 +133,17 @@ impl<V> Index<&str> for SortedMap<V> {
 
 impl<'a, V> IntoIterator for &'a SortedMap<V> {
     type Item = (&'a String, &'a V);
-    type IntoIter =
-        std::iter::Map<std::slice::Iter<'a, (String, V)>, fn(&'a (String, V)) -> Self::Item>;
+    type IntoIter = Zip<slice::Iter<'a, String>, slice::Iter<'a, V>>;
 
     fn into_iter(self) -> Self::IntoIter {
-        self.0.iter().map(|(key, value)| (key, value))
+        let (keys, values) = self.slices();
+        keys.iter().zip(values)
     }
 }
 
 impl<V> From<BTreeMap<String, V>> for SortedMap<V> {
     fn from(map: BTreeMap<String, V>) -> SortedMap<V> {
-        SortedMap(map.into_iter().collect())
+        SortedMap::from_sorted(map)
     }
 }
 
@@ -156,5 +194,26 @@ mod tests {
         map.remove("absent");
         assert_eq!(format!("{map:?}"), r#"{"a": 6, "b": 4, "c": 5}"#);
         assert_eq!((map.get("c"), map.get("d")), (Some(&5), None));
+    }
+
+    #[test]
+    fn a_map_without_its_last_entry_equals_a_new_one() {
+        let mut map = SortedMap::from([("a".to_owned(), 1)]);
+        map.remove("a");
+        assert_eq!(map, SortedMap::new());
+    }
+
+    #[test]
+    fn only_equal_keys_are_shared_and_a_change_leaves_the_other_map_alone() {
+        let of = |key: &str, value| SortedMap::from([(key.to_owned(), value)]);
+        let (first, mut same, mut other) = (of("a", 1), of("a", 2), of("b", 3));
+        same.share_keys(&first);
+        other.share_keys(&first);
+        assert!(std::ptr::eq(first.slices().0, same.slices().0));
+        same.insert("b".to_owned(), 4);
+        assert_eq!(
+            format!("{first:?} {same:?} {other:?}"),
+            r#"{"a": 1} {"a": 2, "b": 4} {"b": 3}"#
+        );
     }
 }

@@ -9,7 +9,7 @@ pub mod liveness_rows;
 pub mod recent_changes;
 pub mod row_table;
 pub mod sessions;
-pub mod sharing;
+mod sharing;
 pub mod summaries;
 pub mod user_events;
 
@@ -128,7 +128,7 @@ impl Catalog {
         row: Option<&Arc<NodeRow>>,
         touch: &mut Touch,
     ) {
-        let row = row.map(|row| sharing::copy(row, |row| sharing::share_node(name, row)));
+        let row = row.map(|row| sharing::copy(row, |row| self.share_node(name, row)));
         let row = row.as_ref();
         touch.mark(&mut self.indexes.nodes, Topic::Nodes);
         let old = self.nodes.get(name).cloned();

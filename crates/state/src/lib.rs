@@ -389,13 +389,13 @@ impl State {
     }
 
     fn ids_named(&self, name: &Folded) -> impl Iterator<Item = NodeId> {
-        let from_name = self.agent_names.from(move |(known, _)| known < name);
+        let from_name = self.agent_names.iter_from(move |(known, _)| known < name);
         from_name.take_while(move |(known, _)| known == name).map(|(_, id)| *id)
     }
 
     /// Returns a node's name. If an agent has that name too, the string is the agent's.
     fn shared_name(&self, name: &Folded) -> Folded {
-        let agent = self.agent_names.from(|(known, _)| known < name).next();
+        let agent = self.agent_names.iter_from(|(known, _)| known < name).next();
         agent.map(|(known, _)| known).filter(|known| *known == name).unwrap_or(name).clone()
     }
 
@@ -487,7 +487,7 @@ impl State {
 
     /// Returns true if an alarm of this kind is raised.
     pub fn has_alarm(&self, kind: AlarmKind) -> bool {
-        self.alarms.keys().any(|alarm| alarm.kind == kind)
+        !self.alarms.is_empty() && self.alarms.keys().any(|alarm| alarm.kind == kind)
     }
 
     /// Returns the current autopilot settings.

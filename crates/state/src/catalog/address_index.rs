@@ -115,7 +115,7 @@ impl AddressIndex {
 impl State {
     /// Returns the nodes with this address, ordered by folded name.
     pub fn nodes_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<NodeRow>> {
-        let found = self.catalog.address_index.nodes.from(move |(at, _)| *at < ip);
+        let found = self.catalog.address_index.nodes.iter_from(move |(at, _)| *at < ip);
         found
             .take_while(move |(at, _)| *at == ip)
             .filter_map(|(_, name)| self.catalog.nodes.get(name).map(|entry| &entry.row))

@@ -92,7 +92,7 @@ impl State {
     pub fn nodes_of_agent(&self, agent: NodeId) -> impl Iterator<Item = &Folded> {
         self.catalog
             .agents
-            .from(move |(owner, _)| *owner < agent)
+            .iter_from(move |(owner, _)| *owner < agent)
             .take_while(move |(owner, _)| *owner == agent)
             .map(|(_, node)| node)
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use remora_model::{CheckDef, Folded, ServiceDef, fold};
 
-use super::{Catalog, InstanceEntry};
+use super::{Catalog, InstanceEntry, NodeEntry};
 use crate::rows::{CheckRow, InstanceRow, NodeRow};
 
 /// Returns a copy of a row, edited by `share`. The original belongs to a change, which is dropped later.
@@ -18,31 +18,38 @@ pub(super) fn copy<R: Clone>(row: &Arc<R>, share: impl FnOnce(&mut R)) -> Arc<R>
     Arc::new(row)
 }
 
-pub(crate) fn share_node(name: &Folded, NodeRow { def, .. }: &mut NodeRow) {
-    share(&mut def.name, name.as_shared());
-    def.tagged_addresses.values_mut().for_each(|tagged| share(tagged, &def.address));
-}
-
 impl Catalog {
+    pub(crate) fn share_node(&self, name: &Folded, NodeRow { def, .. }: &mut NodeRow) {
+        share(&mut def.name, name.as_shared());
+        def.tagged_addresses.values_mut().for_each(|tagged| share(tagged, &def.address));
+        if let Some(neighbor) = self.nodes_around(name).next() {
+            def.tagged_addresses.share_keys(&neighbor.row.def.tagged_addresses);
+            def.meta.share_keys(&neighbor.row.def.meta);
+        }
+    }
+
     pub(crate) fn share_instance(&self, InstanceRow { node, def, .. }: &mut InstanceRow) {
         let node_entry = self.nodes.get_key_value(node);
         if let Some((name, _)) = node_entry {
             *node = name.clone();
         }
-        if let Some(same) = self.siblings(node, def).find(|it| it.row.def == *def) {
-            *def = same.row.def.clone();
+        let mut siblings = self.siblings(node, def).map(|it| &it.row.def).peekable();
+        let sibling = siblings.peek().copied();
+        if let Some(same) = siblings.find(|known| **known == *def) {
+            *def = same.clone();
             return;
         }
-        let sibling = self.siblings(node, def).next();
         let def = Arc::make_mut(def);
         if let Some((_, entry)) = node_entry {
             share(&mut def.address, &entry.row.def.address);
         }
-        if let Some(sibling) = sibling.map(|it| &it.row.def) {
+        if let Some(sibling) = sibling {
             share(&mut def.name, &sibling.name);
             share(&mut def.id, &sibling.id);
             share(&mut def.address, &sibling.address);
             def.tags.iter_mut().zip(&sibling.tags).for_each(|(tag, known)| share(tag, known));
+            def.tagged_addresses.share_keys(&sibling.tagged_addresses);
+            def.meta.share_keys(&sibling.meta);
         }
     }
 
@@ -60,11 +67,20 @@ impl Catalog {
         {
             *id = instance.row.def.id.clone();
         }
-        share(&mut def.name, &def.id);
         if let Some(neighbor) = self.checks.around(node, &def.id).next() {
+            share(&mut def.id, &neighbor.def.id);
             share(&mut def.name, &neighbor.def.name);
             share(output, &neighbor.output);
         }
+        share(&mut def.name, &def.id);
+    }
+
+    /// Returns the node before this name, and the next two. The first of those has the name, if any
+    /// has.
+    fn nodes_around(&self, name: &Folded) -> impl Iterator<Item = &NodeEntry> + use<'_> {
+        let before = self.nodes.range::<_, Folded>(..name.clone()).next_back();
+        let after = self.nodes.range::<_, Folded>(name.clone()..).take(2);
+        before.into_iter().chain(after).map(|(_, entry)| entry)
     }
 
     /// Returns an instance's current version, and its neighbors among those of its service.
@@ -80,9 +96,8 @@ impl Catalog {
     /// Looks for an equal definition on the check's own instance or node, and on the adjacent ones.
     fn check_defined_as(&self, node: &Folded, def: &CheckDef) -> Option<&Arc<CheckRow>> {
         let Some(id) = &def.service_id else {
-            let before = self.nodes.range::<_, Folded>(..node).next_back();
-            let mut nodes = before.into_iter().chain(self.nodes.range::<_, Folded>(node..).take(2));
-            return nodes.find_map(|(_, it)| it.checks.get(&def.id).filter(|it| *it.def == *def));
+            let mut nodes = self.nodes_around(node);
+            return nodes.find_map(|it| it.checks.get(&def.id).filter(|it| *it.def == *def));
         };
         let mut instances = self.siblings(node, &self.instances.get(node, id)?.row.def);
         instances.find_map(|it| it.checks.get(&def.id).filter(|it| *it.def == *def))

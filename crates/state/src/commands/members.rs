@@ -91,7 +91,7 @@ fn member_by_nonce<'a>(state: &'a State, admission: &Admission) -> Option<&'a Ar
     let follows = admission.role.follows();
     let nonce = admission.nonce;
     let bytes = nonce.to_be_bytes();
-    let ids = || state.agent_nonces.from(|it| it.0 < bytes).take_while(|it| it.0 == bytes);
+    let ids = || state.agent_nonces.iter_from(|it| it.0 < bytes).take_while(|it| it.0 == bytes);
     let members = ids().filter_map(|(_, id)| state.member(*id));
     let mut all = members.chain(ids().filter_map(|(_, id)| state.lost_member(*id)));
     all.find(|member| member.role.follows() == follows && member.nonce == nonce)

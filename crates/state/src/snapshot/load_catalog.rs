@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use remora_model::{Folded, Index};
 
-use crate::catalog::sharing::share_node;
 use crate::catalog::{Catalog, InstanceEntry, NodeEntry};
 use crate::rows::{CheckKey, CheckRow, InstanceRow, NodeRow};
 
@@ -13,7 +12,7 @@ impl Catalog {
     /// Adds a node. Nodes must be loaded before instances, and these before checks.
     pub fn load_node(&mut self, name: Folded, mut row: Arc<NodeRow>) {
         if let Some(row) = Arc::get_mut(&mut row) {
-            share_node(&name, row);
+            self.share_node(&name, row);
         }
         if let Some(agent) = row.def.agent {
             self.agents.insert((agent, name.clone()));

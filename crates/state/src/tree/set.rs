@@ -33,11 +33,11 @@ impl<T: Clone + Ord> TreeSet<T> {
 
     #[cfg(test)]
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.from(|_| false)
+        self.iter_from(|_| false)
     }
 
     /// Returns the elements after those for which `is_before` holds. It must hold for a prefix of them.
-    pub fn from(&self, is_before: impl Fn(&T) -> bool) -> impl Iterator<Item = &T> {
+    pub fn iter_from(&self, is_before: impl Fn(&T) -> bool) -> impl Iterator<Item = &T> {
         let first = self.0.rank(None, |known| is_before(&known.0));
         self.0.range(first..self.0.len()).map(|element| &element.0)
     }
