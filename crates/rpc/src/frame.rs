@@ -133,6 +133,11 @@ impl Reader {
         }
         self.buffer.advance(LENGTH);
         let mut frame = self.buffer.split_to(length);
+        if length > BUFFER {
+            // The large allocation is freed with the frame. Otherwise an edge would keep that of its
+            // first snapshot for as long as it is connected.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
         let code = frame.get_u8();
         let kind =
             Kind::of(code).ok_or_else(|| invalid_data(format!("unknown frame kind {code}")))?;

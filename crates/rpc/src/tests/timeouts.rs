@@ -67,3 +67,20 @@ async fn a_slow_receiver_stays_connected_and_a_stalled_one_does_not() {
     let stalled = pushes.push(body).await.unwrap_err();
     assert_eq!(stalled.kind(), io::ErrorKind::TimedOut);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_does_not_keep_the_memory_of_a_long_frame() {
+    let (mut reader, _writer, there) = connected();
+    let (_, mut writer) = halves(Box::new(there), limits::PEER_FRAME);
+    let frames = [LONG, 3].map(|len| Frame::new(Kind::Push, 0, vec![7; len].into()));
+    let send = async {
+        writer.put(&frames[0]).await.unwrap();
+        writer.send(&frames[1]).await.unwrap();
+    };
+    let receive = async {
+        let long = reader.next().await.unwrap().unwrap();
+        assert!(long.body.is_unique());
+        [long, reader.next().await.unwrap().unwrap()]
+    };
+    assert!(tokio::join!(send, receive).1 == frames);
+}
