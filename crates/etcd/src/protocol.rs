@@ -1,8 +1,9 @@
 //! Tells the two protocols of etcd's API apart: gRPC, and JSON through the gateway.
 
-use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, Version};
+
+use remora_http::grpc_framing::is_grpc;
 
 /// The protocol of a request to etcd's API.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +26,5 @@ impl Protocol {
 
 /// Returns whether a request is gRPC: HTTP/2 with a content type of its own.
 pub(super) fn is_rpc(version: Version, headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE);
-    version == Version::HTTP_2
-        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    version == Version::HTTP_2 && is_grpc(headers)
 }

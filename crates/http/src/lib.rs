@@ -5,6 +5,7 @@ mod audit_log;
 mod blocking_body;
 mod body;
 mod conn;
+mod date;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod grpc_framing;
@@ -33,6 +34,7 @@ pub use body::{BodyError, collect, pieces};
 pub use conn::batch_writes::batch_writes;
 pub use conn::h2_authority::is_placeholder as is_placeholder_authority;
 pub use conn::h2_path::EscapePaths;
+pub use date::with_date;
 pub use grpc_status::{GRPC_CODES, GRPC_STATUS, grpc_status};
 pub use handler::Handler;
 pub use listener::{ControlSocket, HttpListener, UnixSocketListener};

@@ -58,17 +58,20 @@ impl HttpMetrics {
 
     /// Records how long a response took. A request that waits for a change is not to be recorded.
     pub fn time(&self, route: &'static str, begun: Instant) {
-        self.durations.get_or_create(&[("route", route)]).observe(begun.elapsed().as_secs_f64());
+        self.durations_of(route).observe(begun.elapsed().as_secs_f64());
     }
 
     /// Counts a response. `route` is a fixed name such as `kv`, never a path that a client chose.
     pub fn count(&self, route: &'static str, status: http::StatusCode) {
-        if route != "web" {
-            self.api_requests.inc();
-            if status.is_server_error() {
-                self.api_errors.inc();
-            }
-        }
+        self.responses_of(route, status).inc();
+        self.add_to_totals(route, status);
+    }
+
+    fn durations_of(&self, route: &'static str) -> Histogram {
+        self.durations.get_or_create(&[("route", route)]).clone()
+    }
+
+    fn responses_of(&self, route: &'static str, status: http::StatusCode) -> Counter {
         let status = match status.as_u16() / 100 {
             1 => "1xx",
             2 => "2xx",
@@ -76,7 +79,16 @@ impl HttpMetrics {
             4 => "4xx",
             _ => "5xx",
         };
-        self.answered.get_or_create(&[("route", route), ("status", status)]).inc();
+        self.answered.get_or_create(&[("route", route), ("status", status)]).clone()
+    }
+
+    fn add_to_totals(&self, route: &'static str, status: http::StatusCode) {
+        if route != "web" {
+            self.api_requests.inc();
+            if status.is_server_error() {
+                self.api_errors.inc();
+            }
+        }
     }
 }
 
@@ -92,7 +104,7 @@ pub struct RouteMetrics {
 impl RouteMetrics {
     /// Like [`HttpMetrics::time`].
     pub fn time(&self, begun: Instant) {
-        let find = || self.all.durations.get_or_create(&[("route", self.route)]).clone();
+        let find = || self.all.durations_of(self.route);
         self.durations.get_or_init(find).observe(begun.elapsed().as_secs_f64());
     }
 
@@ -101,8 +113,7 @@ impl RouteMetrics {
         if !status.is_success() {
             return self.all.count(self.route, status);
         }
-        let labels = [("route", self.route), ("status", "2xx")];
-        self.successes.get_or_init(|| self.all.answered.get_or_create(&labels).clone()).inc();
-        self.all.api_requests.inc();
+        self.successes.get_or_init(|| self.all.responses_of(self.route, status)).inc();
+        self.all.add_to_totals(self.route, status);
     }
 }

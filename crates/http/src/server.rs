@@ -5,13 +5,13 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use futures::future::{BoxFuture, Either, OptionFuture, ready};
 use futures::{FutureExt as _, TryFutureExt as _};
-use http::header::{CONNECTION, CONTENT_TYPE, DATE, EXPECT, HOST, ORIGIN, TRANSFER_ENCODING};
+use http::header::{CONNECTION, DATE, EXPECT, HOST, ORIGIN, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::ext::ReasonPhrase;
@@ -38,6 +38,8 @@ use crate::conn::timeouts::{
     ConnectionTimeouts, ConnectionTimer, GuardedBody, TimedStream, Verdict,
 };
 use crate::conn::work::Work;
+use crate::date::with_date;
+use crate::grpc_framing::is_grpc;
 use crate::handler::Handler;
 use crate::listener::{HttpListener, IncomingConnection};
 use crate::origin_check::{
@@ -327,6 +329,7 @@ where
             // A request that is read after the shutdown must be the last.
             biased;
             () = shutdown.begun() => break,
+            // With `&mut both` instead of `poll_fn`, the compiler cannot prove that this is `Send`.
             ended = absorb_self_wakes(poll_fn(|cx| both.poll_unpin(cx))) => return ended,
             () = tokio::time::sleep_until(look) => {}
         }
@@ -393,11 +396,8 @@ fn http2(limits: &Limits, executor: InlineExecutor) -> http2::Builder<InlineExec
 /// Adds `Date` to a response of HTTP/2, except for gRPC. Its servers send none, and the field would
 /// be a fiftieth of the cost of a call.
 fn add_date(headers: &mut HeaderMap) {
-    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    if !kind.starts_with(b"application/grpc")
-        && let Ok(now) = httpdate::fmt_http_date(SystemTime::now()).try_into()
-    {
-        headers.entry(DATE).or_insert(now);
+    if !is_grpc(headers) {
+        with_date(|date| _ = headers.entry(DATE).or_insert_with(|| date.clone()));
     }
 }
 

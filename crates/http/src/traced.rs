@@ -4,13 +4,13 @@ use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use futures::future::{BoxFuture, Either, FutureExt as _};
-use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Request, Response};
 use opentelemetry::trace::SpanKind;
 use tower::Service;
 
 use remora_telemetry::{Redactor, Span, TRACEPARENT, Tracer, excerpt};
 
+use crate::grpc_framing::is_grpc;
 use crate::{Routes, grpc_status};
 
 /// The codes that are no fault of the client.
@@ -116,9 +116,7 @@ fn record<R>(span: &Span, response: &Response<R>, is_grpc: bool) {
 
 /// Returns the service and the method of a gRPC call.
 pub(crate) fn grpc_method<B>(request: &Request<B>) -> Option<&str> {
-    let kind = request.headers().get(CONTENT_TYPE)?;
-    let is_grpc = kind.as_bytes().starts_with(b"application/grpc");
-    is_grpc.then(|| request.uri().path().strip_prefix('/'))?
+    is_grpc(request.headers()).then(|| request.uri().path().strip_prefix('/'))?
 }
 
 /// Returns the name of a method that HTTP defines. A client may send any other word.

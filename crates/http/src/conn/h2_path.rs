@@ -150,8 +150,11 @@ impl Paths {
         range: &Range<usize>,
         literal: &Literal,
     ) -> Option<Vec<Splice>> {
-        // Nearly every path ends here. Whether such a byte is rejected also depends on its position.
-        if !literal.value.any(block, |byte| matches!(byte, b'<' | b'>' | b'"' | b'`' | 0x80..)) {
+        let mut is_rejected = rejected_bytes();
+        // Nearly every path ends here.
+        if literal.value.is_plain(block)
+            || !literal.value.any(block, |byte| is_rejected(byte) || !byte.is_ascii())
+        {
             return None;
         }
         let path = literal.value.text(block)?;

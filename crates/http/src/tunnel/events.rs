@@ -4,18 +4,16 @@ use axum::body::Body;
 use bytes::{Buf as _, Bytes};
 use futures::stream::{self, Stream};
 use http::Response;
-use http::header::CONTENT_TYPE;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 
 use super::BoxError;
-use crate::grpc_framing::{PREFIX, message_len};
+use crate::grpc_framing::{PREFIX, is_grpc, message_len};
 use crate::{Charge, prefetch};
 
 /// Returns the response with a prefetched body. Each frame of a gRPC response is one message.
 pub(super) fn prefetched(response: Response<Body>) -> Response<Body> {
-    let content_type = response.headers().get(CONTENT_TYPE);
-    let is_grpc = content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
+    let is_grpc = is_grpc(response.headers());
     response.map(|body| Body::new(StreamBody::new(prefetch(messages(body, is_grpc)))))
 }
 

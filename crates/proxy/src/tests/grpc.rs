@@ -284,7 +284,8 @@ async fn an_ejected_instance_gets_a_trial_on_a_new_connection() {
 
 #[tokio::test]
 async fn an_upload_that_an_instance_leaves_unread_blocks_no_later_call() {
-    for window in [0, 100] {
+    // In the last case, the streams have room, but the uploads fill the connection's window.
+    for (window, size, calls) in [(0, 500, 4), (100, 500, 4), (65_535, 8_000, 40)] {
         let app = App::tcp("one", move |stream| async move {
             let mut server = h2::server::Builder::new();
             server.initial_window_size(window).max_concurrent_streams(1);
@@ -301,8 +302,8 @@ async fn an_upload_that_an_instance_leaves_unread_blocks_no_later_call() {
         let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
         harness.wait_for_instances(1).await;
         let mut client = client(&harness).await;
-        for _ in 0..4 {
-            let (head, ..) = call_with(&mut client, "application/grpc", vec![0; 500].into()).await;
+        for _ in 0..calls {
+            let (head, ..) = call_with(&mut client, "application/grpc", vec![0; size].into()).await;
             assert_eq!(head.headers()["grpc-status"], "3");
         }
     }

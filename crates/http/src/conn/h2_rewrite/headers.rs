@@ -58,6 +58,12 @@ impl StringLiteral {
         if self.huffman { huffman::decode(value).map(Cow::Owned) } else { Some(value.into()) }
     }
 
+    /// Returns true only if the string consists of letters, digits and common punctuation. This is
+    /// several times as fast as [`StringLiteral::any`], and recognizes most such strings.
+    pub fn is_plain(&self, block: &[u8]) -> bool {
+        self.huffman && !huffman::may_have_long_code(&block[self.value.clone()])
+    }
+
     /// Returns whether a byte of the decoded string matches. Does not allocate.
     pub fn any(&self, block: &[u8], matches: impl FnMut(u8) -> bool) -> bool {
         let value = &block[self.value.clone()];

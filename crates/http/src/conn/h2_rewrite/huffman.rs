@@ -144,6 +144,18 @@ impl Iterator for Decoder<'_> {
     }
 }
 
+/// Returns false if no code of a string has more than 8 bits, without decoding it.
+pub fn may_have_long_code(bytes: &[u8]) -> bool {
+    // Such a code begins with seven ones, and reaches into the next byte.
+    bytes.array_windows().fold(false, |found, pair| {
+        let mut ones = u16::from_be_bytes(*pair);
+        ones &= ones << 1;
+        ones &= ones << 2;
+        ones &= ones << 3;
+        found | (ones > 0xff)
+    })
+}
+
 /// Decodes a string. Returns none if its code is invalid.
 pub fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut decoder = Decoder::new(bytes);
@@ -194,6 +206,18 @@ mod tests {
         for (hex, text) in examples {
             assert_eq!(decode(&bytes(hex)).as_deref(), Some(text.as_bytes()), "{hex}");
         }
+    }
+
+    #[test]
+    fn a_long_code_is_noticed_at_every_position() {
+        for byte in (0..=255).filter(|byte| LENGTHS[usize::from(*byte)] > 8) {
+            // Each `a` shifts the next code by five bits.
+            for (before, after) in (0..8).flat_map(|before| [(before, 0), (before, 3)]) {
+                let text = [vec![b'a'; before], vec![byte], vec![b'a'; after]].concat();
+                assert!(may_have_long_code(&encode(&text)), "{text:?}");
+            }
+        }
+        assert!(!may_have_long_code(&encode(b"/grpc.health.v1.Health/Check")));
     }
 
     const DATE: &str = "Mon, 21 Oct 2013 20:13:21 GMT";

@@ -13,6 +13,7 @@ pub(super) struct Name {
 pub(super) static CONNECTION: Name = Name { http1: "Connection", http2: header::CONNECTION };
 pub(super) static CONTENT_LENGTH: Name =
     Name { http1: "Content-Length", http2: header::CONTENT_LENGTH };
+pub(super) static DATE: Name = Name { http1: "Date", http2: header::DATE };
 pub(super) static TE: Name = Name { http1: "TE", http2: header::TE };
 pub(super) static TRANSFER_ENCODING: Name =
     Name { http1: "Transfer-Encoding", http2: header::TRANSFER_ENCODING };

@@ -1,10 +1,11 @@
 //! The head of a response, as the client gets it.
 
-use std::cell::RefCell;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use http::StatusCode;
 use httparse::Header;
+
+use remora_http::with_date;
 
 use super::added::{self, Via};
 use super::fields::{Field, Summary, field, fields, repair};
@@ -282,17 +283,6 @@ impl Response {
     }
 }
 
-/// Adds the current time (RFC 9110, section 6.6.1), which is formatted once per second.
 fn write_date(head: &mut Head) {
-    thread_local! {
-        static DATE: RefCell<(Option<u64>, String)> = RefCell::default();
-    }
-    let now = SystemTime::now().max(UNIX_EPOCH);
-    let second = now.duration_since(UNIX_EPOCH).ok().map(|time| time.as_secs());
-    DATE.with_borrow_mut(|date| {
-        if date.0 != second {
-            *date = (second, httpdate::fmt_http_date(now));
-        }
-        head.push("Date", date.1.as_bytes());
-    });
+    with_date(|date| head.push_shared(&added::DATE, date));
 }
