@@ -207,7 +207,7 @@ impl Cluster {
             (Phase::Serving(backend), _) => backend,
             // The leader may have stopped waiting already, and then confirms the read.
             (Phase::WaitingForVoters(server), Consistency::Linearizable) => {
-                let state = server.read().await?;
+                let state = Box::pin(server.read()).await?;
                 return if state.is_bootstrapped() { Ok(state) } else { Err(ReadError::NotSynced) };
             }
             _ => return Err(ReadError::NotSynced),
@@ -281,11 +281,10 @@ impl Cluster {
 
     /// Like `propose`, and also returns the key space's revision right after the command.
     async fn apply(&self, command: Command) -> Result<(Outcome, Revision), ProposeError> {
-        let proposal = async move {
-            match self.backend_slot.backend() {
-                Some(backend) => backend.apply(command).await,
-                None => Err(ProposeError::NotSynced),
-            }
+        let backend = self.backend_slot.backend();
+        let proposal = match &backend {
+            Some(backend) => backend.apply(command),
+            None => std::future::ready(Err(ProposeError::NotSynced)).boxed(),
         };
         self.proposal_metrics.measure(proposal).await
     }

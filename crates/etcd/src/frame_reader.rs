@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use axum::body::{Body, BodyDataStream};
 use bytes::Bytes;
 use futures::stream::{Fuse, StreamExt as _};
-use http_body::Frame;
+use http_body::{Body as _, Frame};
 
 use super::error::{EtcdError, Result};
 
@@ -19,6 +19,12 @@ pub(super) struct FrameReader {
 impl FrameReader {
     pub fn new(body: Body) -> FrameReader {
         FrameReader { frames: body.into_data_stream().fuse(), unread: Bytes::new() }
+    }
+
+    /// Returns true if the end of the body has arrived and all of it was read. Asking is cheaper than
+    /// a poll through all layers of the body.
+    pub fn is_at_end(&self) -> bool {
+        self.unread.is_empty() && self.frames.get_ref().is_end_stream()
     }
 
     /// Waits until there are unread bytes, and returns false if the body has ended instead. It has

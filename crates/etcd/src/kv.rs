@@ -155,7 +155,8 @@ impl Found {
             Found::Here(result) => Ok(result),
             Found::OnServers(query) => {
                 let enough = max_whole_page(request);
-                history::range(&ctx.frontend, &query, request.keys_only, enough).await
+                // Boxed, so that the future of every other range is small.
+                Box::pin(history::range(&ctx.frontend, &query, request.keys_only, enough)).await
             }
         }
     }

@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use http::request::Parts;
-use http::{Request, Response, StatusCode};
+use http::{Response, StatusCode};
 
 use remora_access::Call;
 
@@ -37,22 +37,22 @@ pub use router::{GrpcRouter, Rpc};
 async fn serve(
     frontend: &Arc<EtcdContext>,
     call: Call,
-    request: Request<Body>,
+    head: &Parts,
+    body: Body,
 ) -> Result<Response<Body>> {
-    let (head, body) = request.into_parts();
     let mut requests = RequestMessages::new(body, frontend.config.message_limit());
     let responses = match call {
         Call::LeaseKeepAlive => {
-            let ctx = begin(frontend, call, &head).await;
+            let ctx = begin(frontend, call, head).await;
             ctx.map(|ctx| encoded(lease::answers(ctx, requests.decoded())))
         }
         Call::Watch => {
-            let ctx = begin(frontend, call, &head).await;
+            let ctx = begin(frontend, call, head).await;
             ctx.map(|ctx| watch::broadcasts(ctx, requests.decoded()).map(|it| it?.encode()).boxed())
         }
         Call::RangeStream | Call::Observe | Call::Snapshot => {
             let request = requests.single().await?;
-            begin(frontend, call, &head).await.and_then(|ctx| start_stream(ctx, call, &request))
+            begin(frontend, call, head).await.and_then(|ctx| start_stream(ctx, call, &request))
         }
         _ => {
             let mut request = requests.single().await?;
@@ -65,9 +65,11 @@ async fn serve(
             }
             drop(requests);
             let begun = Instant::now();
-            let response =
-                async { start_unary(begin(frontend, call, &head).await?, call, request)?.await };
-            let response = response.await;
+            let ctx = begin(frontend, call, head).await;
+            let response = match ctx.and_then(|ctx| start_unary(ctx, call, request)) {
+                Ok(reply) => reply.await,
+                Err(error) => Err(error),
+            };
             if !waits_for_others {
                 frontend.grpc_requests.time(begun);
             }
@@ -75,12 +77,12 @@ async fn serve(
             return counted(frontend, response);
         }
     };
-    counted(frontend, stream(frontend, call, &head, responses))
+    counted(frontend, stream(frontend, call, head, responses))
 }
 
 fn start_unary(ctx: CallContext, call: Call, request: Bytes) -> Result<Reply> {
     match call {
-        Call::Range => Ok(range::respond(ctx, decode(request)?).boxed()),
+        Call::Range => Ok(range::start(ctx, decode(request)?)),
         _ => unary::start(ctx, call, Encoded::Protobuf(request)),
     }
 }

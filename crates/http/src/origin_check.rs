@@ -1,6 +1,6 @@
 //! Checks `Host` and `Origin` against requests from web pages.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV4};
 
 use http::header::{HOST, ORIGIN};
 use http::uri::{Authority, Scheme};
@@ -71,6 +71,10 @@ impl HostRules {
     }
 
     fn is_ours(&self, host: &str) -> bool {
+        // The usual case, in one pass over the text.
+        if host.parse::<SocketAddrV4>().is_ok() {
+            return true;
+        }
         let name = without_trailing_dot(without_port(host));
         let bare = name.trim_start_matches('[').trim_end_matches(']');
         name.eq_ignore_ascii_case("localhost")

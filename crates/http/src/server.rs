@@ -22,7 +22,7 @@ use hyper_util::server::graceful::GracefulConnection;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use remora_lifecycle::{Level, TaskContext, absorb_self_wakes};
+use remora_lifecycle::{Level, TaskContext, absorb_self_wakes, only_when_woken};
 use remora_model::limits;
 use remora_net::{Connection, Rewind};
 use remora_tls::ClientName;
@@ -325,13 +325,14 @@ where
     let shutdown = server.context.shutdown.child();
     let mut look = Instant::now();
     loop {
+        let (begun, looking) = (pin!(shutdown.begun()), pin!(tokio::time::sleep_until(look)));
         tokio::select! {
             // A request that is read after the shutdown must be the last.
             biased;
-            () = shutdown.begun() => break,
+            () = only_when_woken(begun) => break,
             // With `&mut both` instead of `poll_fn`, the compiler cannot prove that this is `Send`.
             ended = absorb_self_wakes(poll_fn(|cx| both.poll_unpin(cx))) => return ended,
-            () = tokio::time::sleep_until(look) => {}
+            () = only_when_woken(looking) => {}
         }
         match timer.check(Instant::now(), timeouts) {
             Verdict::Wait(until) => look = until,

@@ -49,7 +49,8 @@ impl ReadBatcher {
         match self.queue.try_send(PendingRead { until, scope: Scope::current(), reply }) {
             Ok(()) => {}
             Err(TrySendError::Full(waiting)) => {
-                let queued = timeout_at(until, self.queue.send(waiting)).await;
+                // Boxed, because it is rare and would enlarge the future of every read.
+                let queued = Box::pin(timeout_at(until, self.queue.send(waiting))).await;
                 queued.map_err(|_| ReadError::NoLeader)?.map_err(|_| stopped())?;
             }
             Err(TrySendError::Closed(_)) => return Err(stopped()),

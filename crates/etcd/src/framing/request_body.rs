@@ -41,7 +41,7 @@ impl RequestMessages {
     /// Returns the message of a call that has one, once the request has ended.
     pub(crate) async fn single(&mut self) -> Result<Bytes> {
         let message = self.next().await?.ok_or_else(|| malformed("Missing request message."))?;
-        while self.next().await?.is_some() {}
+        while !self.reader.is_at_end() && self.next().await?.is_some() {}
         Ok(message)
     }
 

@@ -12,22 +12,33 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 
 use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse};
 use remora_model::limits;
-use remora_state::KeyRow;
+use remora_state::{KeyRow, RangeResult};
 
 use crate::auth_interceptor::CallContext;
 use crate::error::{EtcdError, Result};
 use crate::framing::{self, append_prefix, encode};
 use crate::kv::{self, Found};
+use crate::unary::Reply;
 
 /// The numbers of the fields `RangeResponse.kvs` and `KeyValue.value`.
 const KVS: u32 = 2;
 const VALUE: u32 = 5;
 
-pub(super) async fn respond(ctx: CallContext, request: RangeRequest) -> Result<Response<Body>> {
-    let (found, header) = kv::find_range(&ctx, &request).await?;
-    let is_stored = matches!(found, Found::Here(_));
-    let result = found.read(&ctx, &request).await?;
-    let mut page = kv::page(&request, &result, header)?;
+/// No `async fn`, whose future would have room for its arguments twice.
+pub(super) fn start(ctx: CallContext, request: RangeRequest) -> Reply {
+    Box::pin(async move {
+        let (found, header) = kv::find_range(&ctx, &request).await?;
+        let is_stored = matches!(found, Found::Here(_));
+        let result = found.read(&ctx, &request).await?;
+        respond(kv::page(&request, &result, header)?, &result, is_stored)
+    })
+}
+
+fn respond(
+    mut page: RangeResponse,
+    result: &RangeResult,
+    is_stored: bool,
+) -> Result<Response<Body>> {
     if let ([only], [(_, row), ..]) = (&page.kvs[..], &result.rows[..])
         && only.value.len() > limits::RESPONSE_CHUNK
         && only.encoded_len() > kv::max_page_size()

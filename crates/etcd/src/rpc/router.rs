@@ -14,6 +14,7 @@ use axum::extract::State;
 use axum::routing::future::RouteFuture;
 use futures::future::{BoxFuture, Either, FutureExt as _};
 use http::header::CONTENT_LENGTH;
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -74,7 +75,11 @@ impl Rpc {
         request: Request<Body>,
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         match protocol {
-            Protocol::Grpc => self.clone().answer(request).map(Ok).boxed(),
+            Protocol::Grpc => {
+                // The future is copied into its box, so it holds the large head only once.
+                let (rpc, (head, body)) = (self.clone(), request.into_parts());
+                Box::pin(async move { Ok(rpc.answer(&head, body).await) })
+            }
             Protocol::Gateway => {
                 let answer = gateway::answer(State(self.frontend.clone()), request);
                 answer.map(with_content_length).map(Ok).boxed()
@@ -82,37 +87,32 @@ impl Rpc {
         }
     }
 
-    async fn answer(self, request: Request<Body>) -> Response<Body> {
-        let uri = request.uri().clone();
-        let Some((service, method)) = service_and_method(&uri) else {
-            let why = format!("malformed method name: {:?}", uri.path());
+    async fn answer(&self, head: &Parts, body: Body) -> Response<Body> {
+        let Some((service, method)) = service_and_method(&head.uri) else {
+            let why = format!("malformed method name: {:?}", head.uri.path());
             return Status::unimplemented(why).into_http();
         };
-        let deadline = match grpc_timeout::of(request.headers()) {
+        let deadline = match grpc_timeout::of(&head.headers) {
             Ok(deadline) => deadline,
             // gRPC itself reports this as an internal error.
             Err(error) => return Status::internal(error.message).into_http(),
         };
         let (frontend, call) = (&self.frontend, grpc_metrics::call_of(service, method));
         let response = pin!(async {
-            let mut request = request;
-            if request.extensions().get::<FromEdge>().is_some() || frontend.cluster.may_forward() {
-                request = match self.place(call, request).boxed().await? {
+            let mut body = body;
+            if head.extensions.get::<FromEdge>().is_some() || frontend.cluster.may_forward() {
+                body = match self.place(call, head, body).boxed().await? {
                     Placed::Forwarded(response) => return Ok(response),
-                    Placed::Here(request) => request,
+                    Placed::Here(body) => body,
                 };
             }
-            if let Some(refusal) = refuse_compression(request.headers()) {
+            if let Some(refusal) = refuse_compression(&head.headers) {
                 return Ok(refusal);
             }
             match (call, service, method) {
-                (Some(call), ..) => serve(frontend, call, request).await,
-                (_, health::SERVICE, "Check") => {
-                    health::check(frontend, request.into_body()).boxed().await
-                }
-                (_, health::SERVICE, "Watch") => {
-                    health::watch(frontend, request.into_body()).boxed().await
-                }
+                (Some(call), ..) => serve(frontend, call, head, body).await,
+                (_, health::SERVICE, "Check") => health::check(frontend, body).boxed().await,
+                (_, health::SERVICE, "Watch") => health::watch(frontend, body).boxed().await,
                 _ => Err(unknown(service, method)),
             }
         });
@@ -127,13 +127,12 @@ impl Rpc {
     }
 
     /// Decides about a call at either end of a tunnel: forwards it, keeps it, or rejects it.
-    async fn place(&self, call: Option<Call>, request: Request<Body>) -> Result<Placed> {
+    async fn place(&self, call: Option<Call>, head: &Parts, mut body: Body) -> Result<Placed> {
         let frontend = &self.frontend;
-        let (head, mut body) = request.into_parts();
         forward::check_origin(call, &head.extensions)?;
         let credential = credential_of_rpc(&head.headers, &head.extensions);
         if let Some(call) = call
-            && let Some(forwarded) = ForwardedCall::of(frontend, call, &head, &credential).await?
+            && let Some(forwarded) = ForwardedCall::of(frontend, call, head, &credential).await?
         {
             let leader = LeaderRequirement::of(&frontend.cluster, &head.headers, Protocol::Grpc);
             leader.check()?;
@@ -146,7 +145,7 @@ impl Rpc {
             }
             body = Body::from(encoded);
         }
-        Ok(Placed::Here(Request::from_parts(head, body)))
+        Ok(Placed::Here(body))
     }
 }
 
@@ -178,7 +177,7 @@ async fn send(
 
 enum Placed {
     Forwarded(Response<Body>),
-    Here(Request<Body>),
+    Here(Body),
 }
 
 /// Splits a path of the form `/SERVICE/METHOD`.

@@ -243,8 +243,11 @@ impl AsyncRead for TimedStream {
             return timed.poll_end(cx);
         }
         let before = buf.filled().len();
-        let max = timed.read_buffer.max_read().map_or(u64::MAX, |max| max as u64);
-        ready!(timed.reader.poll_read(&mut (&mut timed.stream).take(max), cx, buf))?;
+        let TimedStream { stream, reader, read_buffer, .. } = timed;
+        ready!(match read_buffer.max_read() {
+            None => reader.poll_read(stream, cx, buf),
+            Some(max) => reader.poll_read(&mut stream.take(max as u64), cx, buf),
+        })?;
         if buf.filled().len() > before {
             timed.last_read = Instant::now();
             let arrival = timed.timer.arrived(timed.last_read);

@@ -95,17 +95,24 @@ impl StringLiteral {
 
 /// Returns the fields of a block with their positions, up to the first that is truncated.
 pub fn fields(block: &[u8]) -> impl Iterator<Item = (Range<usize>, Field)> {
-    let mut cursor = Cursor { block, at: 0 };
-    std::iter::from_fn(move || {
-        let start = cursor.at;
-        let field = cursor.field()?;
-        Some((start..cursor.at, field))
-    })
+    Cursor { block, at: 0 }
 }
 
 struct Cursor<'a> {
     block: &'a [u8],
     at: usize,
+}
+
+impl Iterator for Cursor<'_> {
+    type Item = (Range<usize>, Field);
+
+    // Most fields are a single byte, which costs less to skip than a call does.
+    #[inline(always)]
+    fn next(&mut self) -> Option<(Range<usize>, Field)> {
+        let start = self.at;
+        let field = self.field()?;
+        Some((start..self.at, field))
+    }
 }
 
 impl Cursor<'_> {
@@ -125,6 +132,7 @@ impl Cursor<'_> {
     }
 
     /// Reads an integer with a prefix of so many bits (RFC 7541, section 5.1).
+    #[inline(always)]
     fn number(&mut self, bits: u32) -> Option<usize> {
         let mask = (1 << bits) - 1;
         let mut bytes = self.block.get(self.at..)?.iter().take(NUMBER);

@@ -1,8 +1,4 @@
-//! Polls a future again at once if it has woken itself.
-//!
-//! tokio takes such a wake-up for a yield: it queues the task last, and wakes another thread to steal
-//! it. But the two ends of a channel within one task cause it too, as in hyper and h2 for every
-//! request, and so does a `FuturesUnordered` whenever it has polled all its futures.
+//! Gives a future a waker of its own, to poll it sooner or less often than the rest of its task.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -18,7 +14,6 @@ const MAX_POLLS: usize = 3;
 #[derive(Default)]
 struct Wakeup {
     is_woken: AtomicBool,
-    /// Empty while the future is being polled.
     task: AtomicWaker,
 }
 
@@ -35,11 +30,16 @@ impl Wake for Wakeup {
 }
 
 /// Runs a future, and handles the wake-ups that arrive during a poll without the scheduler.
+///
+/// tokio takes such a wake-up for a yield: it queues the task last, and wakes another thread to steal
+/// it. But the two ends of a channel within one task cause it too, as in hyper and h2 for every
+/// request, and so does a `FuturesUnordered` whenever it has polled all its futures.
 pub fn absorb_self_wakes<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
     let wakeup = Arc::new(Wakeup::default());
     let waker = Waker::from(wakeup.clone());
     poll_fn(move |cx| {
         for _ in 0..MAX_POLLS {
+            // Wake-ups during the poll must not reach the task.
             wakeup.task.take();
             // A swap, so that the poll sees what preceded each wake-up that this discards.
             wakeup.is_woken.swap(false, Ordering::AcqRel);
@@ -51,6 +51,20 @@ pub fn absorb_self_wakes<F: Future + Unpin>(mut future: F) -> impl Future<Output
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    })
+}
+
+/// Runs a future, but polls it only if it is the cause of its task's wake-up. This is for a rare event
+/// beside a busy future: each poll of a timer or of a signal costs more than a hundred instructions.
+pub fn only_when_woken<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
+    let wakeup = Arc::new(Wakeup { is_woken: AtomicBool::new(true), ..Wakeup::default() });
+    let waker = Waker::from(wakeup.clone());
+    poll_fn(move |cx| {
+        wakeup.task.register(cx.waker());
+        if !wakeup.is_woken.swap(false, Ordering::AcqRel) {
+            return Poll::Pending;
+        }
+        future.poll_unpin(&mut Context::from_waker(&waker))
     })
 }
 
@@ -78,6 +92,23 @@ mod tests {
             assert!(polled.is_pending());
             assert_eq!((polls, task.is_woken.load(Ordering::Acquire)), (expected_polls, yields));
         }
+    }
+
+    #[test]
+    fn a_rare_event_is_polled_first_and_then_only_after_its_wake_up() {
+        let task = Arc::new(Wakeup::default());
+        let waker = Waker::from(task.clone());
+        let (sender, mut receiver) = futures::channel::oneshot::channel();
+        let polls = std::cell::Cell::new(0);
+        let mut event = pin!(only_when_woken(poll_fn(|cx| {
+            polls.set(polls.get() + 1);
+            receiver.poll_unpin(cx)
+        })));
+        let mut poll = || event.as_mut().poll(&mut Context::from_waker(&waker));
+        assert_eq!([poll(), poll(), poll()], [Poll::Pending; 3]);
+        sender.send(7).unwrap();
+        assert!(task.is_woken.load(Ordering::Acquire));
+        assert_eq!((poll(), polls.get()), (Poll::Ready(Ok(7)), 2));
     }
 
     #[tokio::test]
