@@ -1,6 +1,6 @@
 //! Subscriptions to changes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -50,7 +50,8 @@ struct SharedTable {
 #[derive(Debug, Default)]
 struct Table {
     next: u64,
-    waiting: HashMap<Topic, BTreeMap<u64, Arc<Wakeup>>>,
+    /// No hash map: most changed keys have no subscriber, and a few comparisons tell so sooner.
+    waiting: BTreeMap<Topic, BTreeMap<u64, Arc<Wakeup>>>,
     /// Number of subscribed prefixes of each length, so that a key is looked up only under those.
     prefix_lengths: BTreeMap<usize, usize>,
     /// Subscriptions to key ranges, which are found by a key.
@@ -156,7 +157,7 @@ impl Subscriptions {
     /// Wakes all subscribers for changes after a revision. Unlike `wake_all`, any task may call it.
     pub(super) fn notify_all(&self, before: Revision) {
         let table = self.waiting.table.lock();
-        // Wake in the order of the ids, not in that of a hash map.
+        // Each subscriber is woken once, however many topics it has.
         let mut all = table.ranges.values();
         all.extend(table.waiting.values().flatten().map(|(id, signal)| (*id, signal)));
         all.sort_unstable_by_key(|(id, _)| *id);

@@ -6,6 +6,7 @@ use remora_access::footprint::{Footprint, STRING};
 use remora_model::{CheckKind, SortedMap, Target, limits};
 
 use crate::State;
+use crate::catalog::Catalog;
 use crate::change::Change;
 use crate::links::LinkChange;
 use crate::mvcc::history::History;
@@ -88,11 +89,16 @@ impl State {
         let overhead = self.keys.len() as u64 * VERSION
             + self.leases.len() as u64 * LEASE
             + self.sessions.rows.len() as u64 * SESSION;
-        let catalogs = self.links.values().map(|link| &link.catalog).chain([&self.catalog]);
-        let catalogs = catalogs.map(|it| it.tally.bytes() + (it.services.len() * SERVICE) as u64);
+        let size =
+            |catalog: &Catalog| catalog.tally.bytes() + (catalog.services.len() * SERVICE) as u64;
+        // Each command asks three times, and imbl's iterators are costly even for an empty map.
+        let linked = match self.links.is_empty() {
+            true => 0,
+            false => self.links.values().map(|link| size(&link.catalog)).sum(),
+        };
         Usage {
             keys: self.live_size() + overhead,
-            catalog: catalogs.sum::<u64>() + self.queries.tally.bytes(),
+            catalog: size(&self.catalog) + linked + self.queries.tally.bytes(),
             access: self.acl.footprint() + self.accounts.footprint(),
             versions: self.history.as_ref().map_or(0, |history| self.old_versions(history)),
             tombstones: self.tombstones_size,
