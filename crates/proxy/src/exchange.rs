@@ -166,12 +166,12 @@ impl Attempt {
     }
 
     /// Returns the HTTP/1 connection to its pool after a complete response, if it is clean.
-    pub(crate) fn recycle(self, now: Instant, idle_timeout: Option<Duration>) {
+    pub(crate) fn recycle(self: Box<Self>, now: Instant, idle_timeout: Option<Duration>) {
         // An instance may take a body that it has not read for another request. No other client
         // must get the response to that.
         let is_clean =
             self.is_uploaded() && (!self.may_have_unread_body || self.private_pool.is_some());
-        let Attempt { picked, instance, private_pool, begun, .. } = self;
+        let Attempt { picked, instance, private_pool, begun, .. } = *self;
         if let EndpointPeer::Http1(peer) = instance
             && is_clean
             && peer.socket.input.is_empty()

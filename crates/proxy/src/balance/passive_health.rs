@@ -40,6 +40,11 @@ impl PassiveHealth {
         self.trial_at.load(Ordering::Relaxed) != 0
     }
 
+    /// Returns whether a success would change anything.
+    pub fn has_failed(&self) -> bool {
+        self.errors.load(Ordering::Relaxed) != 0 || self.is_ejected()
+    }
+
     /// Returns whether the endpoint is ejected, for its failures or by an operator.
     pub fn is_out(&self, now: Duration) -> bool {
         self.is_ejected() || self.ejected_until(now).is_some()
@@ -86,9 +91,7 @@ impl PassiveHealth {
 
     /// Records a response that is no error. Returns whether that ends an ejection.
     pub fn record_success(&self, now: Duration) -> bool {
-        if self.errors.load(Ordering::Relaxed) != 0 {
-            self.errors.store(0, Ordering::Relaxed);
-        }
+        self.errors.store(0, Ordering::Relaxed);
         let ends = self.is_ejected();
         if ends {
             self.trial_at.store(0, Ordering::Relaxed);

@@ -20,7 +20,7 @@ impl EndpointPeer {
     /// Queues the head of the request on an HTTP/1 connection.
     pub(crate) fn http1(stream: Stream, head: &Head, request: &Request) -> EndpointPeer {
         let mut peer = Http1Peer::new(Socket::new(stream));
-        peer.socket.queue(&head.text());
+        peer.socket.queue_owned(head.text().into_owned());
         peer.outgoing = match request.body {
             Body::Length(length) => Framing::Length(length),
             Body::Chunked(_) | Body::UntilClose => Framing::Chunked,

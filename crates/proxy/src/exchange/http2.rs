@@ -167,11 +167,10 @@ impl Peer for Http2Peer {
             // Data beyond an instance's window would keep the stream open after the end of its lease.
             // Towards a client, `send_data` reserves the rest.
             let size = if self.lease.is_some() { data.len() } else { 1 };
-            if !has_capacity(stream, cx, size) {
+            let Some(capacity) = reserve(stream, cx, size) else {
                 self.queued = Some(frame);
                 return self.poll_closed(cx).map(Err);
-            }
-            let capacity = stream.capacity();
+            };
             if capacity >= size {
                 break;
             }
@@ -216,14 +215,15 @@ impl Client for Http2Peer {
     }
 }
 
-/// Reserves `size` bytes of the window, and returns whether the peer takes any. If not, the task is
-/// woken when that changes.
-fn has_capacity(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>, size: usize) -> bool {
+/// Reserves `size` bytes of the window, and returns how many the peer takes. If it takes none, the
+/// task is woken when that changes.
+fn reserve(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>, size: usize) -> Option<usize> {
     stream.reserve_capacity(size);
-    while stream.capacity() == 0 {
-        if !matches!(stream.poll_capacity(cx), Poll::Ready(Some(Ok(_)))) {
-            return false;
+    loop {
+        match stream.capacity() {
+            0 if matches!(stream.poll_capacity(cx), Poll::Ready(Some(Ok(_)))) => {}
+            0 => return None,
+            capacity => return Some(capacity),
         }
     }
-    true
 }

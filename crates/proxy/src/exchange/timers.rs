@@ -55,16 +55,11 @@ impl Exchange<'_> {
             HalfClose::Due(at) => Some((at, Event::HalfClose)),
             HalfClose::No | HalfClose::Passed => None,
         };
-        let events = [
-            watch,
-            half_close,
-            attempt.holds_upload_until.map(|at| (at, Event::Upload)),
-            attempt.deadline.map(|at| (at, Event::Expiry(Fault::TryTimeout))),
-            self.progress_deadline(attempt).map(|(at, fault)| (at, Event::Expiry(fault))),
-        ];
-        let Some((at, event)) = events.into_iter().flatten().min_by_key(|(at, _)| *at) else {
-            return Poll::Pending;
-        };
+        let next = earlier(watch, half_close);
+        let next = earlier(next, attempt.holds_upload_until.map(|at| (at, Event::Upload)));
+        let next = earlier(next, attempt.deadline.map(|at| (at, Event::Expiry(Fault::TryTimeout))));
+        let stalled = self.progress_deadline(attempt).map(|(at, fault)| (at, Event::Expiry(fault)));
+        let Some((at, event)) = earlier(next, stalled) else { return Poll::Pending };
         ready!(self.timer.poll_past(cx, at));
         match event {
             Event::Expiry(fault) => return Poll::Ready(Err(Stop::Expired(fault))),
@@ -92,6 +87,16 @@ impl Exchange<'_> {
             }
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+type Due = Option<(Instant, Event)>;
+
+/// Returns the event that is due sooner, or `first` if both are due at the same time.
+fn earlier(first: Due, second: Due) -> Due {
+    match (&first, &second) {
+        (Some((first_at, _)), Some((second_at, _))) if second_at < first_at => second,
+        _ => first.or(second),
     }
 }
 

@@ -152,6 +152,8 @@ impl RequestBody {
     /// Drops the frames that were read, because no further attempt follows.
     pub(crate) fn release(&mut self) {
         self.is_released = true;
-        self.kept.drain(..std::mem::take(&mut self.position));
+        for _ in 0..std::mem::take(&mut self.position) {
+            self.kept.pop_front();
+        }
     }
 }

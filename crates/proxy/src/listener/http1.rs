@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Buf as _;
@@ -37,11 +37,17 @@ struct Connection<'l> {
     caller: Caller,
     timer: Timer,
     accepted: Instant,
+    /// The end of the last request, or the start of the connection.
+    idle_since: Instant,
+    /// The upstream's `keep_alive` at that time.
+    max_wait: Duration,
 }
 
 /// The next step of a connection after a request.
 enum Next {
     Request,
+    /// The client has begun with the preface of HTTP/2.
+    Http2,
     /// The rest of the client's data is read and discarded, without a response.
     Close,
     Reset,
@@ -57,66 +63,94 @@ enum Next {
 pub(crate) async fn serve(listener: &Listener, stream: Stream, addr: ClientAddr) {
     let caller = Caller::new(addr, matches!(stream, Stream::Tls(_)));
     let client = Http1Peer::new(Socket::new(stream));
-    let mut connection =
-        Connection { listener, client, caller, timer: Timer::default(), accepted: Instant::now() };
+    let now = Instant::now();
     // Also for the first request: connection pools open connections before they need them.
-    let mut max_wait = listener.upstream.load().config.timeouts.keep_alive;
+    let max_wait = listener.upstream.load().config.timeouts.keep_alive;
+    let timer = Timer::default();
+    let mut connection =
+        Connection { listener, client, caller, timer, accepted: now, idle_since: now, max_wait };
     let next = loop {
-        if !connection.wait_for_request(max_wait).await {
+        if !connection.wait_for_request().await {
             return;
         }
-        let current = listener.upstream.load_full();
-        if current.config.protocol != Protocol::Http {
-            return;
-        }
-        if connection.client.socket.input.starts_with(http2::PREFACE_BEGIN) {
-            drop(current);
-            let Connection { client, caller, .. } = connection;
-            return Box::pin(http2::serve(listener, client.socket, caller)).await;
-        }
-        max_wait = current.config.timeouts.keep_alive;
-        match Box::pin(connection.serve_request(current)).await {
+        match Box::pin(connection.serve_while_busy()).await {
             Next::Request => {}
             next => break next,
         }
     };
-    let socket = connection.client.socket;
+    let Connection { client: Http1Peer { socket, .. }, caller, max_wait, .. } = connection;
     match next {
         Next::Request | Next::Drop => {}
+        Next::Http2 => Box::pin(http2::serve(listener, socket, caller)).await,
         Next::Close => Box::pin(socket.close(max_wait)).await,
         Next::Reset => Box::pin(socket.stream.reset()).await,
         Next::Tunnel(tunnel) => Box::pin(tunnel.run(socket)).await,
     }
 }
 
+/// Waits for the beginning of a request. Returns false if the client has closed the connection.
+fn poll_request(socket: &mut Socket, cx: &mut Context<'_>) -> Poll<bool> {
+    loop {
+        // Some clients send an empty line after a body (RFC 9112, section 2.2).
+        let blank = socket.input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n'));
+        socket.input.advance(blank.count());
+        let may_be_preface = http2::PREFACE_BEGIN.starts_with(&socket.input);
+        if !may_be_preface || socket.input.len() == http2::PREFACE_BEGIN.len() {
+            return Poll::Ready(true);
+        }
+        if ready!(socket.poll_fill(cx)).is_err() {
+            return Poll::Ready(false);
+        }
+    }
+}
+
 impl Connection<'_> {
+    /// Returns until when the connection waits for a request even if the listener closes.
+    fn end_of_grace(&self) -> Instant {
+        self.idle_since + self.max_wait.min(LAST_REQUEST_GRACE)
+    }
+
     /// Waits for the beginning of a request. Returns false if none comes.
-    async fn wait_for_request(&mut self, max_wait: Duration) -> bool {
-        let Connection { listener, client: Http1Peer { socket, .. }, timer, .. } = self;
-        let begins = poll_fn(|cx| {
-            loop {
-                // Some clients send an empty line after a body (RFC 9112, section 2.2).
-                let blank = socket.input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n'));
-                socket.input.advance(blank.count());
-                let may_be_preface = http2::PREFACE_BEGIN.starts_with(&socket.input);
-                if !may_be_preface || socket.input.len() == http2::PREFACE_BEGIN.len() {
-                    return Poll::Ready(true);
-                }
-                if ready!(socket.poll_fill(cx)).is_err() {
-                    return Poll::Ready(false);
-                }
-            }
-        });
-        let begun = Instant::now();
+    async fn wait_for_request(&mut self) -> bool {
+        let (end_of_grace, end) = (self.end_of_grace(), self.idle_since + self.max_wait);
+        let Connection { listener, client, timer, .. } = self;
         let expires = async {
-            // A busy client never gets past this line, so its task need not watch the listener.
-            timer.past(|| begun + max_wait.min(LAST_REQUEST_GRACE)).await;
-            Box::pin(listener.closing.or(timer.past(|| begun + max_wait))).await;
+            timer.past(|| end_of_grace).await;
+            Box::pin(listener.closing.or(timer.past(|| end))).await;
         };
         tokio::select! {
             biased;
-            has_begun = begins => has_begun,
+            has_begun = poll_fn(|cx| poll_request(&mut client.socket, cx)) => has_begun,
             () = expires => false,
+        }
+    }
+
+    /// Serves requests for as long as each begins within the grace period after the last. So a busy
+    /// client needs this large future only once, and its task need not watch the listener.
+    async fn serve_while_busy(&mut self) -> Next {
+        loop {
+            let current = self.listener.upstream.load_full();
+            if current.config.protocol != Protocol::Http {
+                return Next::Drop;
+            }
+            if self.client.socket.input.starts_with(http2::PREFACE_BEGIN) {
+                return Next::Http2;
+            }
+            self.max_wait = current.config.timeouts.keep_alive;
+            match self.serve_request(current).await {
+                Next::Request => self.idle_since = Instant::now(),
+                next => return next,
+            }
+            let end = self.end_of_grace();
+            let has_begun = poll_fn(|cx| match poll_request(&mut self.client.socket, cx) {
+                Poll::Pending => self.timer.poll_past(cx, end).map(|()| None),
+                has_begun => has_begun.map(Some),
+            });
+            match has_begun.await {
+                Some(true) => {}
+                Some(false) => return Next::Drop,
+                None => return Next::Request,
+            }
         }
     }
 

@@ -79,7 +79,12 @@ impl Socket {
             let mut room = [MaybeUninit::uninit(); READ_SIZE];
             let mut piece = ReadBuf::uninit(&mut room);
             let read = Pin::new(&mut self.stream).poll_read(cx, &mut piece);
-            self.input.extend_from_slice(piece.filled());
+            match piece.filled() {
+                [] => {}
+                // A new buffer is cheaper than the growth of an empty one.
+                bytes if self.input.is_empty() => self.input = bytes.into(),
+                bytes => self.input.extend_from_slice(bytes),
+            }
             read.map_ok(|()| piece.filled().len())
         };
         if self.input.is_empty() {
@@ -171,7 +176,12 @@ impl Socket {
     }
 
     /// Writes all that is queued.
+    #[inline]
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {
+        // Half of the calls find nothing to do.
+        if !self.output.is_dirty && matches!(self.output.parts(), [[], [], []]) {
+            return Poll::Ready(Ok(()));
+        }
         self.poll_write_output(cx).map_err(|error| self.record_write_error(error))
     }
 
@@ -188,11 +198,11 @@ impl Socket {
         failure
     }
 
+    #[inline(never)]
     fn poll_write_output(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let stream = Pin::new(&mut self.stream);
             let written = match self.output.parts() {
-                [[], [], []] if !self.output.is_dirty => return Poll::Ready(Ok(())),
                 [[], [], []] => {
                     ready!(stream.poll_flush(cx))?;
                     self.output = Output::default();

@@ -75,7 +75,7 @@ impl Upstream {
             Outcome::Refused | Outcome::Neutral => {}
             Outcome::Open if !target.health.is_ejected() => {}
             Outcome::Good | Outcome::Open | Outcome::ClientError => {
-                if target.health.record_success(self.now()) {
+                if target.health.has_failed() && target.health.record_success(self.now()) {
                     let (service, instance) = (&self.label, target.address());
                     tracing::info!(%service, %instance, "ejected instance works again");
                 }

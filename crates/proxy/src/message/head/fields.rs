@@ -69,13 +69,20 @@ pub(super) fn field(name: &str) -> Field {
     }
 }
 
-/// Compares without case. With a constant length, the compiler compares all bytes at once.
+/// Compares without case. With a constant length, this takes one comparison for each eight bytes.
 #[inline(always)]
 fn is<const N: usize>(name: &str, lower_case: &[u8; N]) -> bool {
     // This bit makes a letter lower case. No other character of a name becomes a letter or `-` by it.
-    const LOWER_CASE: u8 = 0x20;
+    const LOWER_CASE: u64 = u64::from_ne_bytes([0x20; 8]);
+    let fold = |bytes: &[u8]| {
+        let mut word = [0; 8];
+        word[..bytes.len()].copy_from_slice(bytes);
+        u64::from_ne_bytes(word) | LOWER_CASE
+    };
     let Ok(name) = <&[u8; N]>::try_from(name.as_bytes()) else { return false };
-    name.iter().zip(lower_case).fold(true, |is_equal, (a, b)| is_equal & (a | LOWER_CASE == *b))
+    let ((words, rest), (known, known_rest)) = (name.as_chunks::<8>(), lower_case.as_chunks::<8>());
+    words.iter().zip(known).all(|(word, known)| fold(word) == fold(known))
+        && fold(rest) == fold(known_rest)
 }
 
 /// A summary of the header fields that the proxy acts on.
@@ -199,9 +206,11 @@ impl<'h> Summary<'h> {
 }
 
 fn length(value: &[u8]) -> Option<u64> {
-    // `parse` alone would accept a sign.
-    let digits = value.iter().all(u8::is_ascii_digit);
-    str::from_utf8(value).ok().filter(|_| digits)?.parse().ok()
+    // `parse` would accept a sign.
+    let append = |number: u64, byte: &u8| {
+        number.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into())
+    };
+    value.iter().try_fold(0, append).filter(|_| !value.is_empty())
 }
 
 /// Parses `timeout=5, max=100` (RFC 2068, section 19.7.1.1).
@@ -253,6 +262,8 @@ pub(super) fn is_token(text: &[u8]) -> bool {
     ALLOWED.contains_all(text)
 }
 
+/// Inlined, because many names are constants, which are then copied without a call.
+#[inline(always)]
 pub(super) fn write(head: &mut Vec<u8>, name: &str, value: &[u8]) {
     head.extend_from_slice(name.as_bytes());
     head.extend_from_slice(b": ");

@@ -77,7 +77,7 @@ impl Head {
     }
 
     /// Adds a field that many messages have. Over HTTP/2 it is neither parsed nor copied.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push_shared(&mut self, name: &added::Name, value: &HeaderValue) {
         match self {
             Head::Text(text) => write(text, name.http1, value.as_bytes()),
