@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -18,21 +19,41 @@ from harness.wait import Failure
 
 class Counts(NamedTuple):
     # In user space.
-    instructions: int
-    system_calls: int
+    instructions: float
+    system_calls: float
     # Valgrind turns these into system calls. Without it, they do not enter the kernel.
-    clock_reads: int
+    clock_reads: float
 
 
-def parse_counts(profile: str, trace: str) -> Counts:
-    """Reads a profile, and the output of --trace-syscalls for the same period."""
-    total = re.search(r"^totals: (\d+)", profile, re.MULTILINE)
-    if not total:
-        raise Failure("Callgrind's profile is incomplete")
+class Period(NamedTuple):
+    seconds: float
+    counts: Counts
+
+
+def parse_counts(status: str, trace: str) -> Counts:
+    """Reads the response to `status internal`, and the output of --trace-syscalls."""
+    threads = re.findall(r"^events-\d+: (\d+)", status, re.MULTILINE)
+    if not threads:
+        raise Failure(f"Callgrind reports no counts: {status}")
     # A call that blocks has a second entry for its result, with dots in place of the name.
     calls = re.findall(r"SYSCALL\[\d+,\d+\]\(\s*\d+\) (\w+)", trace)
     clock_reads = calls.count("sys_clock_gettime")
-    return Counts(int(total[1]), len(calls) - clock_reads, clock_reads)
+    return Counts(sum(map(int, threads)), len(calls) - clock_reads, clock_reads)
+
+
+def cost_of_work(busy: Sequence[Period], idle: Sequence[Period]) -> Counts:
+    """Returns what the work of one busy period costs, without all that depends on the time instead.
+
+    Callgrind makes the work fifty times as long, so timers weigh fifty times as much. Frequent ones, such as
+    heartbeats, are subtracted at their idle rate. Rare ones only add to some periods, so the cheapest period
+    counts. That leaves out the TLS handshakes of three servers, which cost as much as a thousand puts every 5 s.
+    """
+
+    def cost(field: int) -> float:
+        rate = min(period.counts[field] / period.seconds for period in idle)
+        return min(period.counts[field] - rate * period.seconds for period in busy)
+
+    return Counts(*map(cost, range(len(Counts._fields))))
 
 
 class Callgrind:
@@ -41,6 +62,8 @@ class Callgrind:
     def __init__(self, fleet: Fleet) -> None:
         need("valgrind", "valgrind")
         self.dir = fleet.dir
+        # For each process, its instructions and the length of its trace.
+        self.last_read: dict[int, tuple[float, int]] = {}
         self.launcher = [
             "env",
             # Valgrind would count one instruction for each byte of a large copy.
@@ -54,33 +77,52 @@ class Callgrind:
             f"--callgrind-out-file={self.dir}/profile.%p",
         ]
 
-    def send(self, server: Server, *command: str) -> None:
-        arguments = ["vgdb", f"--vgdb-prefix={self.dir}/vgdb", f"--pid={server.pid}", *command]
-        subprocess.run(arguments, check=True, capture_output=True, timeout=60)
+    def send(self, server: Server, *command: str) -> str:
+        arguments = ["vgdb", f"--vgdb-prefix={self.dir}/vgdb", f"--pid={server.pid}", "--max-invoke-ms=1", *command]
+        return subprocess.run(arguments, check=True, capture_output=True, text=True, timeout=60).stdout
 
     def instrument(self, server: Server) -> None:
         """Slows the process down, so it comes after the set-up. It must come before the warm-up."""
         self.send(server, "instrumentation", "on")
 
-    def count(self, servers: Sequence[Server], work: Callable[[], object], profiles: Path) -> Counts:
-        """Returns the sum of what these processes do during `work`, and writes their profiles to a directory."""
+    def read(self, server: Server) -> Counts:
+        """Returns what a process has done since the last call."""
+        status = self.send(server, "status", "internal")
+        instructions, offset = self.last_read.get(server.pid, (0, 0))
+        with open(f"{self.dir}/trace.{server.pid}", "rb") as trace:
+            trace.seek(offset)
+            counts = parse_counts(status, trace.read().decode(errors="replace"))
+            self.last_read[server.pid] = counts.instructions, trace.tell()
+        return counts._replace(instructions=counts.instructions - instructions)
+
+    def count(self, servers: Sequence[Server], work: Callable[[], object], periods: int) -> list[Period]:
+        """Calls `work` once for each period, and returns the sum of what these processes do meanwhile."""
+
+        def read_all() -> Counts:
+            return Counts(*map(sum, zip(*map(self.read, servers), strict=True)))
+
+        results = []
+        with take_turns():
+            read_all()
+            start = time.monotonic()
+            for _ in range(periods):
+                work()
+                counts, end = read_all(), time.monotonic()
+                results.append(Period(end - start, counts))
+                start = end
+        return results
+
+    @contextlib.contextmanager
+    def profile(self, servers: Sequence[Server], directory: Path) -> Iterator[None]:
+        """Writes a profile of the block for each process."""
         for server in servers:
             self.send(server, "zero")
-        traces = {server: Path(self.dir, f"trace.{server.pid}") for server in servers}
-        offsets = {server: trace.stat().st_size for server, trace in traces.items()}
-        with take_turns():
-            work()
+        yield
+        directory.mkdir(parents=True, exist_ok=True)
         for server in servers:
             self.send(server, "dump")
-        calls = {server: trace.read_bytes()[offsets[server] :] for server, trace in traces.items()}
-
-        profiles.mkdir(parents=True, exist_ok=True)
-        counts = []
-        for server in servers:
             [profile] = Path(self.dir).glob(f"profile.{server.pid}.*")
-            counts.append(parse_counts(profile.read_text(errors="replace"), calls[server].decode(errors="replace")))
-            shutil.move(profile, profiles / server.name)
-        return Counts(*map(sum, zip(*counts, strict=True)))
+            shutil.move(profile, directory / server.name)
 
 
 def schedule(pids: Sequence[int], cores: set[int], policy: int) -> None:

@@ -5,8 +5,7 @@ turns on one core, which fixes the batches, and needs root. target/profiles gets
 callgrind_annotate.
 
 proxy-grpc, proxy-http   a call through an upstream, as in proxy:grpc and proxy:http-64
-grpc-get, grpc-put       a linearizable get and a put, summed over --servers servers. Raft's batches also
-                         depend on timers, so two runs of the puts can differ by a tenth
+grpc-get, grpc-put       a linearizable get and a put, summed over --servers servers
 dns, lookup              an A query and a request for /v1/health/service, among 1,000 services of 3 instances
 pods                     the memory that each of SIZE pods takes in a sidecar without policies
 edges                    the memory that each of SIZE connected edges takes in its server
@@ -28,7 +27,7 @@ from harness.tools import ROOT, need
 from harness.wait import require, wait_until
 
 from benchmarks import load, proxies
-from benchmarks.callgrind import Callgrind
+from benchmarks.callgrind import Callgrind, cost_of_work
 from benchmarks.catalog import service_name
 from benchmarks.figures import Figures, Metric
 from benchmarks.suites import kv, lookup, proxy
@@ -39,6 +38,8 @@ IN_FLIGHT = 64
 PUTS_IN_FLIGHT = 32
 WARM_UP_REQUESTS = 16 * IN_FLIGHT
 REQUESTS = 100 * IN_FLIGHT
+# The requests to a cluster are counted in this many periods, some of which fall between the servers' handshakes.
+CLUSTER_PERIODS = 20
 ONE_WORKER = ["env", "TOKIO_WORKER_THREADS=1"]
 # Freed memory returns to the system at once, so that only what is in use counts.
 WITHOUT_FREE_MEMORY = [*ONE_WORKER, "MIMALLOC_PURGE_DELAY=0"]
@@ -51,24 +52,21 @@ EDGE_KEYS = 300
 STARTS = 10
 
 
-def count(run: Run, case: str, callgrind: Callgrind, agents: Sequence[Server], send: Callable[[int], object]) -> Figures:
+def count(
+    run: Run, case: str, callgrind: Callgrind, agents: Sequence[Server], send: Callable[[int], object], periods: int = 1
+) -> Figures:
     """Returns what each request costs all these agents. `send` gets the number of requests to make."""
     send(WARM_UP_REQUESTS)
-    seconds = 0.0
-
-    def send_all() -> None:
-        nonlocal seconds
-        start = time.monotonic()
-        send(REQUESTS)
-        seconds = time.monotonic() - start
-
-    busy = callgrind.count(agents, send_all, Path(ROOT, "target/profiles", run.contender.name, case))
-    # Periodic work depends on the time, not on the requests, and Callgrind makes that fifty times as long.
-    idle = callgrind.count(agents, lambda: time.sleep(seconds), Path(run.fleet.dir, "idle"))
+    requests = REQUESTS // periods
+    with callgrind.profile(agents, Path(ROOT, "target/profiles", run.contender.name, case)):
+        busy = callgrind.count(agents, partial(send, requests), periods)
+    seconds = min(period.seconds for period in busy)
+    idle = callgrind.count(agents, partial(time.sleep, seconds), periods)
+    cost = cost_of_work(busy, idle)
     return {
-        Metric("instructions"): (busy.instructions - idle.instructions) / REQUESTS,
-        Metric("system calls", 2): (busy.system_calls - idle.system_calls) / REQUESTS,
-        Metric("clock reads", 1): (busy.clock_reads - idle.clock_reads) / REQUESTS,
+        Metric("instructions"): cost.instructions / requests,
+        Metric("system calls", 2): cost.system_calls / requests,
+        Metric("clock reads", 1): cost.clock_reads / requests,
     }
 
 
@@ -113,11 +111,14 @@ def count_keys(case: str, build: kv.Builder, in_flight: int, run: Run) -> Figure
     with load.connect(leader, build(value), in_flight, kv.READ_KEYS) as connections:
 
         def send(requests: int) -> None:
-            connections.run("requests", requests)
+            # In rounds, each of which becomes one batch of Raft. If a connection sent its next request at once,
+            # the batches would depend on timers.
+            for _ in range(requests // in_flight):
+                connections.run("requests", in_flight)
             # Not later, because a server that writes its profile may pause long enough for an election.
             require(run.is_leader(leader), "the leader has changed during the run")
 
-        return count(run, case, callgrind, servers, send)
+        return count(run, case, callgrind, servers, send, CLUSTER_PERIODS)
 
 
 def start_catalog(run: Run, callgrind: Callgrind) -> Server:

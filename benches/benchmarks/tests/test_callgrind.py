@@ -1,10 +1,10 @@
-"""Reading Valgrind's output."""
+"""Reading Valgrind's output, and the cost that follows from it."""
 
 import unittest
 
 from harness.wait import Failure
 
-from benchmarks.callgrind import Counts, parse_counts
+from benchmarks.callgrind import Counts, Period, cost_of_work, parse_counts
 
 TRACE = """\
 SYSCALL[7,2](228) sys_clock_gettime( 1, 0x10 )[sync] --> Success(0x0)
@@ -16,8 +16,19 @@ SYSCALL[7,2](232) ... [async] --> Success(0x1)
 
 class Parsing(unittest.TestCase):
     def test_a_blocking_call_counts_once_and_a_clock_read_separately(self):
-        self.assertEqual(parse_counts("events: Ir\n0 1200\n\ntotals: 1200\n", TRACE), Counts(1200, 2, 1))
+        status = "events: Ir\nevents-1: 1000\nevents-1-0: 70\nevents-2: 200\n"
+        self.assertEqual(parse_counts(status, TRACE), Counts(1200, 2, 1))
 
-    def test_a_truncated_profile_fails_the_run(self):
+    def test_a_status_without_counts_fails_the_run(self):
         with self.assertRaises(Failure):
-            parse_counts("events: Ir\n0 1200\n", TRACE)
+            parse_counts("instrumentation: off\n", TRACE)
+
+
+class Cost(unittest.TestCase):
+    def test_frequent_and_rare_timers_do_not_count(self):
+        def period(seconds, work, handshakes):
+            return Period(seconds, Counts(work + 10 * seconds + 5000 * handshakes, seconds + work / 100, 0))
+
+        idle = [period(1, 0, handshakes) for handshakes in (0, 1, 1, 0)]
+        busy = [period(seconds, 700, handshakes) for seconds, handshakes in [(2, 1), (3, 0), (9, 2), (1, 0)]]
+        self.assertEqual(cost_of_work(busy, idle), Counts(700, 7, 0))
