@@ -40,7 +40,7 @@ impl PassiveHealth {
         self.trial_at.load(Ordering::Relaxed) != 0
     }
 
-    /// Returns whether a success would change anything.
+    /// Returns whether the endpoint has had an error since its last success, or is ejected.
     pub fn has_failed(&self) -> bool {
         self.errors.load(Ordering::Relaxed) != 0 || self.is_ejected()
     }

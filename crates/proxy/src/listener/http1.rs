@@ -39,12 +39,13 @@ struct Connection<'l> {
     accepted: Instant,
     /// The end of the last request, or the start of the connection.
     idle_since: Instant,
-    /// The upstream's `keep_alive` at that time.
+    /// The upstream's `keep_alive` when that request or the connection began.
     max_wait: Duration,
 }
 
 /// The next step of a connection after a request.
 enum Next {
+    /// The connection stays open for another request.
     Request,
     /// The client has begun with the preface of HTTP/2.
     Http2,
@@ -59,7 +60,7 @@ enum Next {
 
 /// Serves one client until it disconnects, is idle for too long, or the listener closes. Each
 /// request uses the current upstream of the listener. All that an idle connection does not need is
-/// boxed, so that its task is small.
+/// boxed, so that its task is small once the grace period has passed.
 pub(crate) async fn serve(listener: &Listener, stream: Stream, addr: ClientAddr) {
     let caller = Caller::new(addr, matches!(stream, Stream::Tls(_)));
     let client = Http1Peer::new(Socket::new(stream));
@@ -126,7 +127,8 @@ impl Connection<'_> {
     }
 
     /// Serves requests for as long as each begins within the grace period after the last. So a busy
-    /// client needs this large future only once, and its task need not watch the listener.
+    /// client needs this future only once, and its task need not watch the listener. The price is that
+    /// each connection keeps the future's 2 KB for that long after its last response.
     async fn serve_while_busy(&mut self) -> Next {
         loop {
             let current = self.listener.upstream.load_full();

@@ -1,5 +1,7 @@
 //! Which requests get which connection to an instance.
 
+use tokio::runtime::Builder;
+
 use super::peers::*;
 use super::scene::*;
 use super::*;
@@ -128,4 +130,31 @@ async fn an_http1_connection_is_not_reused_after_a_rejected_body() {
         let (second, _) = scene.exchange(&mut client, "GET /", "200").await;
         assert_eq!(first.connection == second.connection, is_reused, "{status}");
     }
+}
+
+#[test]
+fn a_busy_connection_allocates_little_for_each_request() {
+    // Allocations are counted per thread, so only the proxy runs on this one.
+    let proxy = Builder::new_current_thread().enable_all().build().unwrap();
+    let peers = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let app = peers.block_on(App::tcp("one", async |mut stream| {
+        while read_head(&mut stream).await.is_some() {
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+        }
+    }));
+    let harness = proxy.block_on(Harness::with(upstream(Protocol::Http), &[&app]));
+    proxy.block_on(harness.wait_for_instances(1));
+    let mut client = Some(peers.block_on(Client::connect(Http1, harness.addr)));
+    let requests = (0..20).map(|_| {
+        let mut taken = client.take().unwrap();
+        let requesting = peers.spawn(async move {
+            taken.send("GET /").await;
+            assert_eq!(taken.response().await.line, "204");
+            taken
+        });
+        allocation_counter::measure(|| client = Some(proxy.block_on(requesting).unwrap()))
+    });
+    // The others also pay for opening connections, or for background tasks.
+    let bytes = requests.map(|allocated| allocated.bytes_total).min().unwrap();
+    assert!(bytes <= 2_500, "a request allocates {bytes} bytes");
 }

@@ -178,7 +178,7 @@ impl Socket {
     /// Writes all that is queued.
     #[inline]
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {
-        // Half of the calls find nothing to do.
+        // An exchange flushes at each poll, often with nothing queued.
         if !self.output.is_dirty && matches!(self.output.parts(), [[], [], []]) {
             return Poll::Ready(Ok(()));
         }
