@@ -79,10 +79,11 @@ impl TryFrom<RawService> for Service {
         def.meta = raw.meta;
         def.port = i32::from(raw.port.unwrap_or(0));
         def.address = address(raw.address.as_deref().unwrap_or(""))?.into();
-        for (name, RawTaggedAddress { address, port }) in raw.tagged_addresses {
-            let address = self::address(&address)?.to_owned();
-            def.tagged_addresses.insert(name, TaggedAddress { address, port: port.into() });
-        }
+        let tagged = raw.tagged_addresses.into_iter().map(|(name, tagged)| {
+            let address = address(&tagged.address)?.to_owned();
+            Ok((name, TaggedAddress { address, port: tagged.port.into() }))
+        });
+        def.tagged_addresses = tagged.collect::<Result<_>>()?;
         def.enable_tag_override = raw.enable_tag_override;
         if let Some(weights) = raw.weights {
             if weights.passing == 0 {

@@ -234,12 +234,12 @@ impl Node {
             def.tags = tags.filter_map(Value::as_str).map(Into::into).collect();
             def.address = row.text("Address").into();
             def.meta = row.strings("Meta");
-            for (name, tagged) in
-                row.fields.get("TaggedAddresses").and_then(Value::as_object).into_iter().flatten()
-            {
+            let tagged = row.fields.get("TaggedAddresses").and_then(Value::as_object);
+            let tagged = tagged.into_iter().flatten().map(|(name, tagged)| {
                 let address = tagged["Address"].as_str().unwrap_or_default().to_owned();
-                def.tagged_addresses.insert(name.clone(), TaggedAddress { address, port: 0 });
-            }
+                (name.clone(), TaggedAddress { address, port: 0 })
+            });
+            def.tagged_addresses = tagged.collect();
             catalog_limits::check_service(&def)?;
         }
         for Subject { checks, .. } in self.instances.values().chain([&self.own]) {
