@@ -54,8 +54,8 @@ pub fn absorb_self_wakes<F: Future + Unpin>(mut future: F) -> impl Future<Output
     })
 }
 
-/// Runs a future, but polls it only if it is the cause of its task's wake-up. This is for a rare event
-/// beside a busy future: each poll of a timer or of a signal costs more than a hundred instructions.
+/// Runs a future, but after the first poll skips those for which it has not woken the task. This is for
+/// a rare event beside a busy future: polling a timer or a signal costs over a hundred instructions.
 pub fn only_when_woken<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
     let wakeup = Arc::new(Wakeup { is_woken: AtomicBool::new(true), ..Wakeup::default() });
     let waker = Waker::from(wakeup.clone());

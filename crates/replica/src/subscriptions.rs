@@ -50,7 +50,7 @@ struct SharedTable {
 #[derive(Debug, Default)]
 struct Table {
     next: u64,
-    /// No hash map: most changed keys have no subscriber, and a few comparisons tell so sooner.
+    /// Every changed key is looked up here. In a small table, comparing is cheaper than hashing.
     waiting: BTreeMap<Topic, BTreeMap<u64, Arc<Wakeup>>>,
     /// Number of subscribed prefixes of each length, so that a key is looked up only under those.
     prefix_lengths: BTreeMap<usize, usize>,
@@ -157,9 +157,9 @@ impl Subscriptions {
     /// Wakes all subscribers for changes after a revision. Unlike `wake_all`, any task may call it.
     pub(super) fn notify_all(&self, before: Revision) {
         let table = self.waiting.table.lock();
-        // Each subscriber is woken once, however many topics it has.
         let mut all = table.ranges.values();
         all.extend(table.waiting.values().flatten().map(|(id, signal)| (*id, signal)));
+        // Each subscriber is woken once, however many topics it has.
         all.sort_unstable_by_key(|(id, _)| *id);
         all.dedup_by_key(|(id, _)| *id);
         all.iter().for_each(|(_, signal)| signal.wake(before));

@@ -91,7 +91,7 @@ impl State {
             + self.sessions.rows.len() as u64 * SESSION;
         let size =
             |catalog: &Catalog| catalog.tally.bytes() + (catalog.services.len() * SERVICE) as u64;
-        // Each command asks three times, and imbl's iterators are costly even for an empty map.
+        // This runs for every command, and imbl's iterators are costly even for an empty map.
         let linked = match self.links.is_empty() {
             true => 0,
             false => self.links.values().map(|link| size(&link.catalog)).sum(),

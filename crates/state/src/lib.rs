@@ -487,6 +487,7 @@ impl State {
 
     /// Returns true if an alarm of this kind is raised.
     pub fn has_alarm(&self, kind: AlarmKind) -> bool {
+        // Every write asks, and imbl's iterators are costly even for an empty map.
         !self.alarms.is_empty() && self.alarms.keys().any(|alarm| alarm.kind == kind)
     }
 

@@ -24,7 +24,7 @@ use crate::unary::Reply;
 const KVS: u32 = 2;
 const VALUE: u32 = 5;
 
-/// No `async fn`, whose future would have room for its arguments twice.
+/// Starts to answer a range call. As an `async fn`, its future would hold the arguments twice.
 pub(super) fn start(ctx: CallContext, request: RangeRequest) -> Reply {
     Box::pin(async move {
         let (found, header) = kv::find_range(&ctx, &request).await?;

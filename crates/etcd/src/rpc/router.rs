@@ -76,7 +76,7 @@ impl Rpc {
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         match protocol {
             Protocol::Grpc => {
-                // The future is copied into its box, so it holds the large head only once.
+                // Boxing copies the future. To keep it small, the functions below borrow the head.
                 let (rpc, (head, body)) = (self.clone(), request.into_parts());
                 Box::pin(async move { Ok(rpc.answer(&head, body).await) })
             }

@@ -152,7 +152,7 @@ impl Paths {
     ) -> Option<Vec<Splice>> {
         let mut is_rejected = rejected_bytes();
         // Nearly every path ends here.
-        if literal.value.is_plain(block)
+        if literal.value.has_only_short_codes(block)
             || !literal.value.any(block, |byte| is_rejected(byte) || !byte.is_ascii())
         {
             return None;

@@ -75,8 +75,7 @@ impl Catalog {
         share(&mut def.name, &def.id);
     }
 
-    /// Returns the node before this name, and the next two. The first of those has the name, if any
-    /// has.
+    /// Returns the last node before this name, and the first two from this name on.
     fn nodes_around(&self, name: &Folded) -> impl Iterator<Item = &NodeEntry> + use<'_> {
         let before = self.nodes.range::<_, Folded>(..name.clone()).next_back();
         let after = self.nodes.range::<_, Folded>(name.clone()..).take(2);

@@ -58,9 +58,9 @@ impl StringLiteral {
         if self.huffman { huffman::decode(value).map(Cow::Owned) } else { Some(value.into()) }
     }
 
-    /// Returns true only if the string consists of letters, digits and common punctuation. This is
-    /// several times as fast as [`StringLiteral::any`], and recognizes most such strings.
-    pub fn is_plain(&self, block: &[u8]) -> bool {
+    /// Returns true only if the string is Huffman-coded, and has just letters, digits and common
+    /// punctuation. This recognizes most such strings, and is faster than [`StringLiteral::any`].
+    pub fn has_only_short_codes(&self, block: &[u8]) -> bool {
         self.huffman && !huffman::may_have_long_code(&block[self.value.clone()])
     }
 
