@@ -193,8 +193,8 @@ impl State {
             _ => return,
         };
         if let Some(old) = put_row(table, &id, member.clone().map(Arc::new).as_ref()) {
-            self.agent_names.remove(&(old.name.folded(), id));
-            self.agent_nonces.remove(&(old.nonce.to_be_bytes(), id));
+            self.agent_names.replace(Some(&old), None);
+            self.agent_nonces.replace(Some(&old), None);
             self.upstreams.remove(&id);
         }
         if matches!(change, Change::Lost(_, None)) {
@@ -207,8 +207,8 @@ impl State {
     /// Adds an agent's rows to the derived tables.
     pub(super) fn index_agent(&mut self, id: NodeId) {
         for row in self.members.get(&id).into_iter().chain(self.lost.get(&id)) {
-            self.agent_names.insert((row.name.folded(), id));
-            self.agent_nonces.insert((row.nonce.to_be_bytes(), id));
+            self.agent_names.replace(None, Some(row));
+            self.agent_nonces.replace(None, Some(row));
             if row.role != Role::Edge {
                 self.upstreams.insert(id);
             }

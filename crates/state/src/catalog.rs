@@ -18,11 +18,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use remora_access::footprint::Tally;
-use remora_model::{Folded, Index, NodeId, fold};
+use remora_model::{Folded, Index, fold};
 
+use super::fields::NodeAgent;
 use super::rows::{CheckKey, CheckRow, InstanceKey, InstanceRow, NodeRow};
 use super::topic::{Topic, Touch};
-use super::tree::TreeSet;
+use super::tree::{RowIndex, TreeMap};
 use address_index::AddressIndex;
 use agent_health::PRESENCE_CHECK;
 use check_list::CheckList;
@@ -32,7 +33,7 @@ use summaries::Summaries;
 /// The tables of nodes, instances and checks, with their derived indexes.
 #[derive(Clone, Default)]
 pub(super) struct Catalog {
-    pub(super) nodes: OrdMap<Folded, NodeEntry>,
+    pub(super) nodes: TreeMap<Folded, NodeEntry>,
     pub(super) instances: RowTable<InstanceEntry>,
     pub(super) checks: RowTable<Arc<CheckRow>>,
     /// Derived: the checks whose instance doesn't exist. A restore brings back checks that clients
@@ -41,7 +42,7 @@ pub(super) struct Catalog {
     /// Derived: the instances and indexes of each service, by name.
     pub(super) services: OrdMap<Folded, ServiceEntry>,
     /// Derived: the nodes of each agent.
-    pub(super) agents: TreeSet<(NodeId, Folded)>,
+    pub(super) agents: RowIndex<NodeAgent>,
     /// Derived: nodes and instances by address.
     pub(super) address_index: AddressIndex,
     /// Derived: tags by service, and checks by status.
@@ -132,16 +133,11 @@ impl Catalog {
         let row = row.as_ref();
         touch.mark(&mut self.indexes.nodes, Topic::Nodes);
         let old = self.nodes.get(name).cloned();
-        if let Some(agent) = old.as_ref().and_then(|old| old.row.def.agent) {
-            self.agents.remove(&(agent, name.clone()));
-        }
+        self.agents.replace(old.as_ref().map(|old| &old.row), row);
         self.tally.replace(old.as_ref().map(|old| &old.row), row);
         self.address_index.move_node(name, old.as_ref().map(|old| &old.row), row);
         match row {
             Some(row) => {
-                if let Some(agent) = row.def.agent {
-                    self.agents.insert((agent, name.clone()));
-                }
                 let checks = old.as_ref().map(|old| old.checks.clone()).unwrap_or_default();
                 let entry = NodeEntry { row: row.clone(), checks, catalog_index: 0, index: 0 };
                 self.nodes.insert(name.clone(), entry);
@@ -295,10 +291,7 @@ impl Catalog {
         row: Option<&Arc<CheckRow>>,
     ) {
         let Some(id) = instance else {
-            if let Some(entry) = self.nodes.get_mut(&key.node) {
-                entry.checks.put(&key.id, row);
-            }
-            return;
+            return self.nodes.update(&key.node, |entry| entry.checks.put(&key.id, row));
         };
         if let Some(mut entry) = self.unlink_instance(&key.node, id) {
             entry.checks.put(&key.id, row);
@@ -330,15 +323,16 @@ impl Catalog {
     /// Marks a node as changed. An absent node has no indexes, but its subscribers must still be
     /// woken.
     fn touch_node(&mut self, name: &Folded, catalog: bool, touch: &mut Touch) {
-        let mut absent = (0, 0);
-        let (all, of_catalog) = match self.nodes.get_mut(name) {
-            Some(entry) => (&mut entry.index, &mut entry.catalog_index),
-            None => (&mut absent.0, &mut absent.1),
-        };
-        touch.mark(all, Topic::Node(name.clone()));
+        touch.topics.insert(Topic::Node(name.clone()));
         if catalog {
-            touch.mark(of_catalog, Topic::NodeCatalog(name.clone()));
+            touch.topics.insert(Topic::NodeCatalog(name.clone()));
         }
+        self.nodes.update(name, |entry| {
+            entry.index = touch.index;
+            if catalog {
+                entry.catalog_index = touch.index;
+            }
+        });
     }
 
     /// Sets the index of every query.

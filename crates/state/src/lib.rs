@@ -9,7 +9,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `decode_depth`, `interpolation`, `topic`, `tree` | building blocks |
-//! | `alarms`, `autopilot`, `claims`, `import_record`, `import_summary`, `rotation`, `rows`, `scope` | rows |
+//! | `alarms`, `autopilot`, `claims`, `fields`, `import_record`, `import_summary`, `rotation`, `rows`, `scope` | rows |
 //! | `State`, `capacity`, `catalog`, `change`, `footprint`, `held_keys`, `links`, `mvcc`, `prepared_query` | the tables, with their lookups and sizes |
 //! | `command`, `names`, `scan_budget`, `space_effect`, `txn_consul`, `txn_etcd` | requests and their outcomes |
 //! | `datacenter`, `history_query`, `key_diff`, `mirror`, `size_limits` | further queries |
@@ -35,6 +35,7 @@ mod command;
 mod commands;
 mod datacenter;
 mod decode_depth;
+mod fields;
 mod footprint;
 mod held_keys;
 mod history_query;
@@ -75,7 +76,7 @@ use imbl::{OrdMap, OrdSet};
 use remora_access::{Acl, EncryptedSecret, PasswordHash, UserTable};
 use remora_model::{
     AclId, Applied, ClusterTime, Feature, Folded, Index, LeaseId, Member, NodeId, Revision, Role,
-    TokenId,
+    TokenId, fold,
 };
 
 use catalog::Catalog;
@@ -83,6 +84,7 @@ use catalog::recent_changes::RecentChanges;
 use catalog::sessions::Sessions;
 use catalog::user_events::Events;
 use claims::Names;
+use fields::{MemberName, MemberNonce};
 use held_keys::HeldRanges;
 use import_record::ImportRecord;
 use links::Links;
@@ -90,7 +92,7 @@ use mvcc::key_table::{Keys, Tombstones};
 use mvcc::recent_revisions::RecentRevisions;
 use prepared_query::Queries;
 use rotation::Rotation;
-use tree::TreeSet;
+use tree::RowIndex;
 
 pub use alarms::{Alarm, AlarmKind, RaisedBy};
 pub use authorize::KeyRight;
@@ -167,10 +169,10 @@ pub struct State {
     members: OrdMap<NodeId, Arc<Member>>,
     /// Edges and relays that were removed from the members because they failed. They may rejoin.
     lost: OrdMap<NodeId, Arc<Member>>,
-    /// Derived: the names of the members and of the lost members.
-    agent_names: TreeSet<(Folded, NodeId)>,
-    /// Derived: their join nonces, as bytes: the alignment of a `u128` would add a third.
-    agent_nonces: TreeSet<([u8; 16], NodeId)>,
+    /// Derived: the members and the lost members, by name.
+    agent_names: RowIndex<MemberName>,
+    /// Derived: the same by join nonce.
+    agent_nonces: RowIndex<MemberNonce>,
     /// Derived: the servers and relays among these agents. Edges may be a thousand times as many.
     upstreams: OrdSet<NodeId>,
     keys: Keys,
@@ -254,8 +256,8 @@ impl State {
             identity: Identity::default(),
             members: OrdMap::new(),
             lost: OrdMap::new(),
-            agent_names: TreeSet::default(),
-            agent_nonces: TreeSet::default(),
+            agent_names: RowIndex::default(),
+            agent_nonces: RowIndex::default(),
             upstreams: OrdSet::new(),
             keys: Keys::default(),
             tombstones: Tombstones::default(),
@@ -389,14 +391,14 @@ impl State {
     }
 
     fn ids_named(&self, name: &Folded) -> impl Iterator<Item = NodeId> {
-        let from_name = self.agent_names.iter_from(move |(known, _)| known < name);
-        from_name.take_while(move |(known, _)| known == name).map(|(_, id)| *id)
+        let from_name = self.agent_names.iter_from(move |known| *known < *name.as_str());
+        let named = from_name.take_while(move |agent| fold(agent.name.as_str()) == name.as_str());
+        named.map(|agent| agent.id)
     }
 
     /// Returns a node's name. If an agent has that name too, the string is the agent's.
     fn shared_name(&self, name: &Folded) -> Folded {
-        let agent = self.agent_names.iter_from(|(known, _)| known < name).next();
-        agent.map(|(known, _)| known).filter(|known| *known == name).unwrap_or(name).clone()
+        self.agent_named(name).map_or_else(|| name.clone(), |agent| agent.name.folded())
     }
 
     /// Returns the lease, if it was granted and hasn't ended.
@@ -470,8 +472,9 @@ impl State {
         if let Some(row) = self.keys.get(key) {
             let row = KeyRow { flags: row.flags ^ 1, ..KeyRow::clone(row) };
             self.keys.insert(KeyVersion::of(Key::copy_from_slice(key), Arc::new(row)));
-        } else if let Some(node) = self.catalog.nodes.get_mut(&*String::from_utf8_lossy(key)) {
-            Arc::make_mut(&mut node.row).create ^= 1;
+        } else {
+            let name = Folded::new(&String::from_utf8_lossy(key));
+            self.catalog.nodes.update(&name, |node| Arc::make_mut(&mut node.row).create ^= 1);
         }
     }
 

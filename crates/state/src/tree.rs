@@ -13,8 +13,9 @@
 
 mod differences;
 mod heads;
+mod map;
 mod node;
-mod set;
+mod row_index;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +28,8 @@ use remora_model::Revision;
 
 use node::{Entries, Node};
 
-pub use set::TreeSet;
+pub use map::TreeMap;
+pub use row_index::{Field, PrimaryKey, RowIndex};
 
 /// The maximum number of items or children in a node. A write to a shared tree copies one node per
 /// level, at the cost of a reference count per entry. Narrower nodes would take more memory.
@@ -75,6 +77,12 @@ impl<T> Default for Tree<T> {
 impl<T: Item> Tree<T> {
     pub fn len(&self) -> usize {
         self.root.as_ref().map_or(0, |root| root.len)
+    }
+
+    /// Returns true if both trees have the same root node, or none.
+    pub fn ptr_eq(&self, other: &Tree<T>) -> bool {
+        let root = |tree: &Tree<T>| tree.root.as_ref().map(|root| Arc::as_ptr(&root.node));
+        root(self) == root(other)
     }
 
     /// Returns the item for which `order` is `Equal`. `order` compares an item with the wanted one.

@@ -9,8 +9,9 @@ use imbl::OrdMap;
 use remora_model::{Folded, Revision, fold};
 
 use crate::State;
+use crate::fields::{NodeIp, NodeUuid};
 use crate::rows::{InstanceRow, NodeRow};
-use crate::tree::{Item, Iter, Tree, TreeSet};
+use crate::tree::{Field, Item, RowIndex, Tree};
 
 /// An instance with its own address.
 #[derive(Clone)]
@@ -32,27 +33,15 @@ impl Item for AtAddress {
     }
 }
 
-impl Item for Arc<NodeRow> {
-    fn revision(&self) -> Revision {
-        self.modified.cast_signed()
-    }
-}
-
-fn order_by_id(left: &NodeRow, right: &NodeRow) -> Ordering {
-    let (left, right) = (&left.def, &right.def);
-    fold(&left.uuid).cmp(&fold(&right.uuid)).then_with(|| fold(&left.name).cmp(&fold(&right.name)))
-}
-
 /// An index of the catalog by address, so that lookups by address don't scan it.
 #[derive(Clone, Default)]
 pub struct AddressIndex {
-    nodes: TreeSet<(IpAddr, Folded)>,
+    nodes: RowIndex<NodeIp>,
     /// Only instances with an address of their own.
     instances: Tree<AtAddress>,
     /// The suffixes of node names after each dot, with the number of nodes that have them.
     parent_domains: OrdMap<Folded, u32>,
-    /// The nodes that have an ID, in the order of [`order_by_id`].
-    node_ids: Tree<Arc<NodeRow>>,
+    node_ids: RowIndex<NodeUuid>,
 }
 
 impl AddressIndex {
@@ -63,30 +52,14 @@ impl AddressIndex {
         old: Option<&Arc<NodeRow>>,
         new: Option<&Arc<NodeRow>>,
     ) {
-        let ip = |row: &Arc<NodeRow>| row.def.address.parse::<IpAddr>().ok();
-        let (was, is) = (old.and_then(ip), new.and_then(ip));
-        if was != is {
-            was.into_iter().for_each(|ip| self.nodes.remove(&(ip, name.clone())));
-            is.into_iter().for_each(|ip| self.nodes.insert((ip, name.clone())));
-        }
-        if let Some(old) = old.filter(|row| !row.def.uuid.is_empty()) {
-            self.node_ids.remove(None, |known| order_by_id(known, old));
-        }
-        if let Some(new) = new.filter(|row| !row.def.uuid.is_empty()) {
-            self.node_ids.insert(new.clone(), |known, new| order_by_id(known, new));
-        }
+        self.nodes.replace(old, new);
+        self.node_ids.replace(old, new);
         if old.is_some() != new.is_some() {
             for (at, _) in name.as_str().match_indices('.') {
                 let part = Folded::new(&name.as_str()[at + 1..]);
                 self.count(part, new.is_some());
             }
         }
-    }
-
-    /// Returns the nodes from the first one whose ID is not below `id`, ignoring case.
-    fn nodes_from_id(&self, id: &Folded) -> Iter<'_, Arc<NodeRow>> {
-        let first = self.node_ids.rank(None, |known| *fold(&known.def.uuid) < *id.as_str());
-        self.node_ids.range(first..self.node_ids.len())
     }
 
     fn count(&mut self, part: Folded, one_more: bool) {
@@ -115,16 +88,14 @@ impl AddressIndex {
 impl State {
     /// Returns the nodes with this address, ordered by folded name.
     pub fn nodes_at(&self, ip: IpAddr) -> impl Iterator<Item = &Arc<NodeRow>> {
-        let found = self.catalog.address_index.nodes.iter_from(move |(at, _)| *at < ip);
-        found
-            .take_while(move |(at, _)| *at == ip)
-            .filter_map(|(_, name)| self.catalog.nodes.get(name).map(|entry| &entry.row))
+        let found = self.catalog.address_index.nodes.iter_from(move |at| at < ip);
+        found.take_while(move |row| NodeIp::of(row) == Some(ip))
     }
 
     /// Returns the nodes with this ID, in upper or lower case. Older releases allowed several.
     pub fn nodes_with_id(&self, id: &str) -> Vec<(Folded, Arc<NodeRow>)> {
         let id = Folded::new(id);
-        let found = self.catalog.address_index.nodes_from_id(&id);
+        let found = self.catalog.address_index.node_ids.iter_from(|known| *known < *id.as_str());
         found
             .take_while(|row| fold(&row.def.uuid) == id.as_str())
             .map(|row| (Folded::of(&row.def.name), row.clone()))
@@ -137,7 +108,9 @@ impl State {
         prefix: &str,
     ) -> impl Iterator<Item = (&'a Folded, &'a Arc<NodeRow>)> {
         let folded = Folded::new(prefix);
-        let found = self.catalog.address_index.nodes_from_id(&folded);
+        let first = folded.clone();
+        let index = &self.catalog.address_index.node_ids;
+        let found = index.iter_from(move |known| *known < *first.as_str());
         found
             .take_while(move |row| fold(&row.def.uuid).starts_with(folded.as_str()))
             .filter_map(|row| self.node_named(&Folded::of(&row.def.name)))

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use remora_model::{CheckDef, CheckKind, Folded, Health, Member, NodeId};
+use remora_model::{CheckDef, CheckKind, Folded, Health, Member, NodeId, fold};
 
 use crate::State;
+use crate::rows::NodeRow;
 
 /// The id of the check that reflects an agent's heartbeat. Consul's clients know it by this name.
 pub const PRESENCE_CHECK: &str = "serfHealth";
@@ -49,9 +50,9 @@ impl State {
     /// Returns every agent with a node, then every edge without one.
     #[cfg(test)]
     pub(crate) fn agent_health(&self) -> impl Iterator<Item = AgentHealth<'_>> {
-        let agents = self.catalog.agents.iter();
+        let nodes = self.catalog.agents.iter_from(|_| false);
         let edges = self.members().filter_map(|member| self.health_without_a_node(member));
-        agents.filter_map(|(agent, node)| self.health_on(*agent, node)).chain(edges)
+        nodes.filter_map(|row| self.health_on(row.def.agent?, self.key_of_node(row)?)).chain(edges)
     }
 
     /// Returns an entry for each node of the agent, or one for an edge without a node. The result
@@ -90,10 +91,12 @@ impl State {
 
     /// Returns the nodes that are registered as this agent's: usually only its own.
     pub fn nodes_of_agent(&self, agent: NodeId) -> impl Iterator<Item = &Folded> {
-        self.catalog
-            .agents
-            .iter_from(move |(owner, _)| *owner < agent)
-            .take_while(move |(owner, _)| *owner == agent)
-            .map(|(_, node)| node)
+        let from_agent = self.catalog.agents.iter_from(move |owner| owner < agent);
+        let nodes = from_agent.take_while(move |row| row.def.agent == Some(agent));
+        nodes.filter_map(|row| self.key_of_node(row))
+    }
+
+    fn key_of_node(&self, row: &NodeRow) -> Option<&Folded> {
+        self.catalog.nodes.get_key_value(&*fold(&row.def.name)).map(|(name, _)| name)
     }
 }

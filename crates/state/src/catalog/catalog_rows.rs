@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use remora_access::table_diff::changed;
 use remora_model::Folded;
 
 use super::Catalog;
@@ -25,7 +24,7 @@ impl State {
     /// stands for the node itself.
     pub fn catalog_changes(&self, old: &State) -> Vec<(Folded, Arc<str>)> {
         let (old, new) = (&old.catalog, &self.catalog);
-        let nodes = changed(&old.nodes, &new.nodes).filter(|(name, entry)| {
+        let nodes = new.nodes.changed_since(&old.nodes).filter(|(name, entry)| {
             let before = old.nodes.get(*name).map(|it| (&it.row, &it.checks));
             before != entry.map(|it| (&it.row, &it.checks))
         });

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use remora_access::table_diff::changed;
 use remora_model::{Endpoint, Folded, Health, Index, Locality, fold, host_of};
 
 use super::{InstanceEntry, NodeEntry, ServiceEntry};
@@ -302,7 +301,9 @@ impl State {
     ) -> impl Iterator<Item = InstanceKey> + 'a {
         let (was, is) = (&old.catalog, &self.catalog);
         let checks = |entry: Option<&'a NodeEntry>| entry.map(|entry| &entry.checks);
-        let nodes = changed(&was.nodes, &is.nodes)
+        let nodes = is
+            .nodes
+            .changed_since(&was.nodes)
             .filter(move |(name, entry)| checks(was.nodes.get(*name)) != checks(*entry));
         let on_nodes = nodes.flat_map(|(name, _)| is.instances.on(name)).map(|it| it.row.key());
         let keys = is.instances.changed_since(&was.instances).chain(on_nodes);

@@ -21,6 +21,7 @@ use remora_model::{Folded, LeaseId, Member, NodeId, SessionId};
 use super::NodeEntry;
 use crate::State;
 use crate::rows::{Key, LeaseRow, LockDelay, SessionRow};
+use crate::tree::TreeMap;
 
 /// One version of the tables that say what is alive. A task that follows them keeps this instead of
 /// the state, which would keep overwritten keys in memory. The default has no rows.
@@ -29,7 +30,7 @@ use crate::rows::{Key, LeaseRow, LockDelay, SessionRow};
 #[derive(Clone, Default)]
 pub struct LivenessRows {
     members: OrdMap<NodeId, Arc<Member>>,
-    nodes: OrdMap<Folded, NodeEntry>,
+    nodes: TreeMap<Folded, NodeEntry>,
     leases: OrdMap<LeaseId, LeaseRow>,
     sessions: OrdMap<SessionId, Arc<SessionRow>>,
     delays: OrdMap<Key, LockDelay>,
@@ -52,7 +53,7 @@ impl State {
     pub fn agents_changed_since(&self, old: &LivenessRows) -> BTreeSet<NodeId> {
         let members = changed(&old.members, &self.members);
         let mut agents: BTreeSet<NodeId> = members.map(|(id, _)| *id).collect();
-        for (name, entry) in changed(&old.nodes, &self.catalog.nodes) {
+        for (name, entry) in self.catalog.nodes.changed_since(&old.nodes) {
             let versions = old.nodes.get(name).into_iter().chain(entry);
             agents.extend(versions.filter_map(|entry| entry.row.def.agent));
             agents.extend(self.ids_named(name));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use remora_model::{CheckDef, Folded, ServiceDef, fold};
 
-use super::{Catalog, InstanceEntry, NodeEntry};
+use super::{Catalog, InstanceEntry};
 use crate::rows::{CheckRow, InstanceRow, NodeRow};
 
 /// Returns a copy of a row, edited by `share`. The original belongs to a change, which is dropped later.
@@ -22,7 +22,7 @@ impl Catalog {
     pub(crate) fn share_node(&self, name: &Folded, NodeRow { def, .. }: &mut NodeRow) {
         share(&mut def.name, name.as_shared());
         def.tagged_addresses.values_mut().for_each(|tagged| share(tagged, &def.address));
-        if let Some(neighbor) = self.nodes_around(name).next() {
+        if let Some(neighbor) = self.nodes.around(name).next() {
             def.tagged_addresses.share_keys(&neighbor.row.def.tagged_addresses);
             def.meta.share_keys(&neighbor.row.def.meta);
         }
@@ -75,13 +75,6 @@ impl Catalog {
         share(&mut def.name, &def.id);
     }
 
-    /// Returns the last node before this name, and the first two from this name on.
-    fn nodes_around(&self, name: &Folded) -> impl Iterator<Item = &NodeEntry> + use<'_> {
-        let before = self.nodes.range::<_, Folded>(..name.clone()).next_back();
-        let after = self.nodes.range::<_, Folded>(name.clone()..).take(2);
-        before.into_iter().chain(after).map(|(_, entry)| entry)
-    }
-
     /// Returns an instance's current version, and its neighbors among those of its service.
     fn siblings(
         &self,
@@ -95,7 +88,7 @@ impl Catalog {
     /// Looks for an equal definition on the check's own instance or node, and on the adjacent ones.
     fn check_defined_as(&self, node: &Folded, def: &CheckDef) -> Option<&Arc<CheckRow>> {
         let Some(id) = &def.service_id else {
-            let mut nodes = self.nodes_around(node);
+            let mut nodes = self.nodes.around(node);
             return nodes.find_map(|it| it.checks.get(&def.id).filter(|it| *it.def == *def));
         };
         let mut instances = self.siblings(node, &self.instances.get(node, id)?.row.def);

@@ -90,10 +90,10 @@ pub(super) fn add(
 fn member_by_nonce<'a>(state: &'a State, admission: &Admission) -> Option<&'a Arc<Member>> {
     let follows = admission.role.follows();
     let nonce = admission.nonce;
-    let bytes = nonce.to_be_bytes();
-    let ids = || state.agent_nonces.iter_from(|it| it.0 < bytes).take_while(|it| it.0 == bytes);
-    let members = ids().filter_map(|(_, id)| state.member(*id));
-    let mut all = members.chain(ids().filter_map(|(_, id)| state.lost_member(*id)));
+    let agents =
+        || state.agent_nonces.iter_from(|it| it < nonce).take_while(|it| it.nonce == nonce);
+    let members = agents().filter_map(|agent| state.member(agent.id));
+    let mut all = members.chain(agents().filter_map(|agent| state.lost_member(agent.id)));
     all.find(|member| member.role.follows() == follows && member.nonce == nonce)
 }
 

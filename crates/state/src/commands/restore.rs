@@ -187,7 +187,7 @@ fn catalog(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
     for name in base.catalog.nodes.keys().filter(|name| live(name)) {
         clear(change_set, base, backup, name);
     }
-    for (name, node) in &backup.catalog.nodes {
+    for (name, node) in backup.catalog.nodes.iter() {
         let alive = live(name);
         if !alive && node.row.def.agent.is_some() {
             // The node's agent isn't a member here. Once it joins, it registers its services

@@ -14,9 +14,7 @@ impl Catalog {
         if let Some(row) = Arc::get_mut(&mut row) {
             self.share_node(&name, row);
         }
-        if let Some(agent) = row.def.agent {
-            self.agents.insert((agent, name.clone()));
-        }
+        self.agents.replace(None, Some(&row));
         self.tally.replace(None, Some(&row));
         self.address_index.move_node(&name, None, Some(&row));
         let entry = NodeEntry { row, checks: Default::default(), catalog_index: 0, index: 0 };
@@ -45,9 +43,7 @@ impl Catalog {
     }
 
     pub fn load_node_indexes(&mut self, name: &Folded, indexes: [Index; 2]) {
-        if let Some(entry) = self.nodes.get_mut(name) {
-            [entry.catalog_index, entry.index] = indexes;
-        }
+        self.nodes.update(name, |entry| [entry.catalog_index, entry.index] = indexes);
     }
 
     pub fn load_service_indexes(&mut self, name: &Folded, indexes: [Index; 3]) {

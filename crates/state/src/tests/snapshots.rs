@@ -121,8 +121,10 @@ fn derived(state: &State) -> Vec<String> {
     });
     let nodes = state.nodes().map(|(name, _)| format!("{name}: {:?}", state.checks_of(name, "")));
     let agent_health = state.agent_health().map(|presence| format!("{presence:?}"));
-    let agent_health = agent_health
-        .chain([format!("{:?}", (Vec::from_iter(state.agent_nonces.iter()), &state.upstreams))]);
+    let agent_health = agent_health.chain([format!(
+        "{:?}",
+        (Vec::from_iter(state.agent_nonces.iter_from(|_| false)), &state.upstreams)
+    )]);
     let leases = state.leases().map(|lease| {
         format!("{:?}: {:?}", lease.id, state.lease_keys(lease.id).collect::<Vec<_>>())
     });

@@ -68,7 +68,7 @@ impl<'a> StateDiff<'a> {
             nodes.entry(agent.name.folded()).or_default().itself = true;
         }
         let (was, is) = (&old.catalog, &new.catalog);
-        for (name, entry) in changed(&was.nodes, &is.nodes) {
+        for (name, entry) in is.nodes.changed_since(&was.nodes) {
             let [before, now] =
                 [was.nodes.get(name), entry].map(|node| node.map(|node| (&node.row, &node.checks)));
             nodes.entry(name.clone()).or_default().itself |= before != now;
@@ -135,7 +135,7 @@ fn changed_links<'a>(old: &'a State, new: &'a State) -> Vec<LinkDiff<'a>> {
     for (name, Link { catalog: is, .. }) in &new.links {
         let was = old.links.get(name).map_or(&empty, |link| &link.catalog);
         // Every change of a row advances an index of its node.
-        if changed(&was.nodes, &is.nodes).next().is_some() {
+        if is.nodes.changed_since(&was.nodes).next().is_some() {
             let services = changed(&was.services, &is.services).map(|(name, _)| name.clone());
             links.push(LinkDiff { name, services: services.collect() });
         }

@@ -1,0 +1,85 @@
+//! The fields by which members and nodes are indexed.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::net::IpAddr;
+
+use remora_model::{Member, NodeId, fold};
+
+use crate::rows::NodeRow;
+use crate::tree::{Field, PrimaryKey};
+
+impl PrimaryKey for Member {
+    fn cmp_keys(&self, other: &Member) -> Ordering {
+        self.id.cmp(&other.id)
+    }
+}
+
+impl PrimaryKey for NodeRow {
+    fn cmp_keys(&self, other: &NodeRow) -> Ordering {
+        fold(&self.def.name).cmp(&fold(&other.def.name))
+    }
+}
+
+/// In lower case.
+#[derive(Clone)]
+pub struct MemberName;
+
+impl Field for MemberName {
+    type Row = Member;
+    type Value<'a> = Cow<'a, str>;
+
+    fn of(member: &Member) -> Option<Cow<'_, str>> {
+        Some(fold(member.name.as_str()))
+    }
+}
+
+#[derive(Clone)]
+pub struct MemberNonce;
+
+impl Field for MemberNonce {
+    type Row = Member;
+    type Value<'a> = u128;
+
+    fn of(member: &Member) -> Option<u128> {
+        Some(member.nonce)
+    }
+}
+
+#[derive(Clone)]
+pub struct NodeAgent;
+
+impl Field for NodeAgent {
+    type Row = NodeRow;
+    type Value<'a> = NodeId;
+
+    fn of(node: &NodeRow) -> Option<NodeId> {
+        node.def.agent
+    }
+}
+
+/// A node whose address is a host name has none.
+#[derive(Clone)]
+pub struct NodeIp;
+
+impl Field for NodeIp {
+    type Row = NodeRow;
+    type Value<'a> = IpAddr;
+
+    fn of(node: &NodeRow) -> Option<IpAddr> {
+        node.def.address.parse().ok()
+    }
+}
+
+/// In lower case.
+#[derive(Clone)]
+pub struct NodeUuid;
+
+impl Field for NodeUuid {
+    type Row = NodeRow;
+    type Value<'a> = Cow<'a, str>;
+
+    fn of(node: &NodeRow) -> Option<Cow<'_, str>> {
+        (!node.def.uuid.is_empty()).then(|| fold(&node.def.uuid))
+    }
+}
