@@ -179,7 +179,7 @@ fn build_state(size: Size, weight: fn(usize) -> u16) -> Result<Arc<State>, Box<d
         CatalogOp::PutNode(NodeDef {
             name: name(nth).into(),
             agent: None,
-            uuid: String::new(),
+            uuid: Box::default(),
             address: Ipv4Addr::from(0x0a00_0000 + nth as u32).to_string().into(),
             tagged_addresses: Default::default(),
             meta: Default::default(),

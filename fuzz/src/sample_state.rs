@@ -63,7 +63,7 @@ fn register(node: &str, address: &str, service: &str, status: Health) -> Command
     let node_def = NodeDef {
         name: node.into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: address.into(),
         tagged_addresses: Default::default(),
         meta: meta.clone(),

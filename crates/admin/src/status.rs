@@ -143,7 +143,7 @@ fn describe(
         address: member.peer_addr.to_string(),
         host: member.peer_addr.ip().to_string(),
         port: cluster_port(member),
-        version: member.version.clone(),
+        version: member.version.to_string(),
         alive: !liveness.unreachable.contains(&member.id),
         left: state.has_left(member),
         fault: liveness.health.faults.get(&member.id).copied(),

@@ -44,7 +44,7 @@ pub async fn answer(call: ConsulRequest<'_>, operator: Operator, body: Body) -> 
 
 /// Returns Consul's id of a server: the UUID of its node, or the cluster's id if the node has none.
 fn id(state: &State, member: &Member) -> String {
-    let node = state.node(member.name.as_str()).map(|row| row.def.uuid.clone());
+    let node = state.node(member.name.as_str()).map(|row| row.def.uuid.to_string());
     node.filter(|uuid| !uuid.is_empty()).unwrap_or_else(|| member.id.to_string())
 }
 

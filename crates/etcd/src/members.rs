@@ -60,7 +60,7 @@ fn member_list(frontend: &EtcdContext, state: &State) -> (Option<ResponseHeader>
         id: id_of(state, member.id),
         name: member.name.to_string(),
         peer_ur_ls: vec![format!("https://{}", member.peer_addr)],
-        client_ur_ls: member.client_urls.clone(),
+        client_ur_ls: member.client_urls.to_vec(),
         is_learner: !voters.contains(&member.id),
     });
     (Some(header_at(frontend, state, 0)), members.collect())

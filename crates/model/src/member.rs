@@ -45,12 +45,12 @@ pub struct Member {
     pub role: Role,
     /// The address at which peers reach the member.
     pub peer_addr: SocketAddr,
-    /// The URLs that clients get (etcd's `clientURLs`).
-    pub client_urls: Vec<String>,
+    /// The URLs that clients get (etcd's `clientURLs`). Only those of servers are used.
+    pub client_urls: Box<[String]>,
     /// Made from a random number that only the joining agent knows. Makes `AddMember` idempotent.
     pub nonce: u128,
     /// The Remora version that the member runs.
-    pub version: String,
+    pub version: Box<str>,
     /// The highest feature level that the member's version supports.
     pub level: u32,
 }

@@ -157,7 +157,7 @@ impl Harness {
         let node_def = NodeDef {
             name: "here".into(),
             agent: None,
-            uuid: String::new(),
+            uuid: Box::default(),
             address: "127.0.0.1".into(),
             tagged_addresses: Default::default(),
             meta: Default::default(),

@@ -64,7 +64,7 @@ impl Config {
         let node = NodeDef {
             name: self.node.as_str().into(),
             agent: None,
-            uuid: String::new(),
+            uuid: Box::default(),
             address: self.address.as_str().into(),
             tagged_addresses: tagged(&self.address, self.wan_address),
             meta: self.meta,

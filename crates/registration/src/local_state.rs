@@ -125,7 +125,8 @@ impl LocalState {
     /// instance of the service `consul`, as clients expect.
     pub(super) fn identify(&mut self, cluster: u128, id: NodeId, role: Role) {
         self.node.agent = Some(id);
-        self.node.uuid = self.node_id.map_or_else(|| node_uuid(cluster, id), |id| id.to_string());
+        self.node.uuid =
+            self.node_id.map_or_else(|| node_uuid(cluster, id), |id| id.to_string()).into();
         match (role, self.services.contains_key(SERVERS)) {
             (Role::Server, false) => {
                 let mut def = ServiceDef::new(SERVERS, SERVERS);

@@ -69,7 +69,7 @@ impl World {
         self.run(Command::Catalog(vec![CatalogOp::PutNode(NodeDef {
             name: name.into(),
             agent: None,
-            uuid: String::new(),
+            uuid: Box::default(),
             address: address.into(),
             tagged_addresses: Default::default(),
             meta: Default::default(),

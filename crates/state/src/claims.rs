@@ -40,9 +40,10 @@ pub struct NameClaim {
     pub confirmed: ClusterTime,
     /// True if the holder has stopped cleanly.
     pub released: bool,
-    pub challenge: Option<Challenge>,
+    /// Boxed, because every agent holds the claims of all others, and few are ever contested.
+    pub challenge: Option<Box<Challenge>>,
     /// The other agents that have asked for the name, the latest last.
-    pub rivals: Vec<Rival>,
+    pub rivals: Box<[Rival]>,
 }
 
 /// A challenge that the holder has not answered yet.
@@ -76,11 +77,13 @@ impl NameClaim {
     }
 
     pub(super) fn record(&mut self, rival: Rival) {
-        self.rivals.retain(|known| known.key != rival.key);
-        if self.rivals.len() >= limits::NAME_RIVALS {
-            self.rivals.remove(0);
+        let mut rivals = std::mem::take(&mut self.rivals).into_vec();
+        rivals.retain(|known| known.key != rival.key);
+        if rivals.len() >= limits::NAME_RIVALS {
+            rivals.remove(0);
         }
-        self.rivals.push(rival);
+        rivals.push(rival);
+        self.rivals = rivals.into();
     }
 }
 

@@ -158,7 +158,7 @@ pub struct NodeDef {
     /// The agent that runs on the node. `None` if the node was only registered by the catalog API.
     pub agent: Option<NodeId>,
     /// Consul's node id, a UUID. Empty if none was given.
-    pub uuid: String,
+    pub uuid: Box<str>,
     /// An IP address or a host name.
     pub address: Arc<str>,
     pub tagged_addresses: SortedMap<Arc<str>>,

@@ -69,7 +69,7 @@ fn register(number: usize) -> Command {
     let put_node = CatalogOp::PutNode(NodeDef {
         name: name.into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),
@@ -116,7 +116,7 @@ fn pod(number: usize) -> Vec<Command> {
     let node = NodeDef {
         name: name.as_str().into(),
         agent: None,
-        uuid: format!("{number:036x}"),
+        uuid: format!("{number:036x}").into(),
         address: address.as_str().into(),
         tagged_addresses: tags.map(|tag| (tag.to_owned(), address.as_str().into())).into(),
         meta: Default::default(),

@@ -28,7 +28,7 @@ pub(super) async fn list(parts: AdminState) -> Result<Json<ServerList>> {
         name: member.name.to_string(),
         address: member.peer_addr.to_string(),
         raft: status::raft_role(&cluster_status, member).map(str::to_owned),
-        version: member.version.clone(),
+        version: member.version.to_string(),
         alive: Some(!silent.contains(&member.id)),
     });
     Ok(Json(ServerList { settings, servers: servers.collect(), join: parts.cluster.join.to_vec() }))

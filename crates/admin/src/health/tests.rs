@@ -19,7 +19,7 @@ fn node(name: &str) -> CatalogOp {
     CatalogOp::PutNode(NodeDef {
         name: name.into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -69,7 +69,7 @@ mod tests {
         let row = NodeDef {
             name: "n1".into(),
             agent: Some(NodeId(1)),
-            uuid: String::new(),
+            uuid: Box::default(),
             address: "127.0.0.1".into(),
             tagged_addresses: Default::default(),
             meta: Default::default(),

@@ -9,8 +9,8 @@ pub fn contact(state: &State, id: NodeId, own: &Admission) -> Option<Command> {
     let row = state.agent(id)?;
     let right = state.lost_member(id).is_none()
         && row.peer_addr == own.peer_addr
-        && row.client_urls == own.client_urls
-        && row.version == own.version
+        && *row.client_urls == own.client_urls
+        && *row.version == own.version
         && row.level == own.level;
     (!right).then(|| Command::UpdateMember {
         id,

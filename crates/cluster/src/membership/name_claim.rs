@@ -36,11 +36,11 @@ pub async fn acquire(
 /// Returns once the holder's challenge is answered, or has expired.
 async fn until_decided(replica: &Replica, holder: NodeId) {
     let mut watch = replica.watch([Topic::Claims]);
-    let challenge = || replica.snapshot().claim(holder).and_then(|claim| claim.challenge);
+    let challenge = || replica.snapshot().claim(holder).and_then(|claim| claim.challenge.clone());
     let Some(open) = challenge() else { return };
     let rest = open.expires.since(replica.snapshot().stamp()) + EXPIRY_MARGIN;
     let answered = async {
-        while challenge() == Some(open) {
+        while challenge().as_ref() == Some(&open) {
             watch.changed().await;
         }
     };

@@ -205,7 +205,7 @@ fn node(name: &str, agent: Option<u64>) -> CatalogOp {
     CatalogOp::PutNode(NodeDef {
         name: name.into(),
         agent: agent.map(NodeId),
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "127.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -100,7 +100,7 @@ async fn a_silent_agent_is_marked_failed_after_its_ttl() {
     let def = NodeDef {
         name: "e1".into(),
         agent: Some(id),
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "127.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),
@@ -141,7 +141,7 @@ async fn a_session_is_made_renewed_and_ended_from_an_edge() {
     let node = CatalogOp::PutNode(NodeDef {
         name: "n".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "127.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -16,7 +16,7 @@ pub(crate) fn external_node(name: &str) -> NodeDef {
     NodeDef {
         name: name.into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "127.0.0.9".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -99,7 +99,7 @@ async fn a_server_that_is_behind_sees_the_writes_of_its_own_node() {
     let row = NodeDef {
         name: "s3".into(),
         agent: Some(s3.cluster.cluster_status().id),
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "127.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -35,7 +35,7 @@ async fn world() -> Cluster {
     let def = NodeDef {
         name: "n1".into(),
         agent: Some(AGENT),
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "127.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

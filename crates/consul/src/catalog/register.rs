@@ -164,7 +164,7 @@ pub fn node_def(fields: &mut Fields, meta_field: &str) -> Result<NodeDef, Decode
     let mut def = NodeDef {
         name: fields.string(&["Node"])?.into(),
         agent: None,
-        uuid: fields.string(&["ID"])?,
+        uuid: fields.string(&["ID"])?.into(),
         address: fields.string(&["Address"])?.into(),
         tagged_addresses: fields.map(&["TaggedAddresses"])?.map(Into::into),
         meta: fields.map(&[meta_field])?,

@@ -224,7 +224,7 @@ fn a_list_matches_if_any_item_does_and_an_empty_one_never() {
     let def = NodeDef {
         name: "fn".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: [("rack".to_owned(), "r1".to_owned())].into(),

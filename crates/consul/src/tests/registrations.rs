@@ -117,7 +117,7 @@ async fn rows_above_the_limits_that_are_stored_can_be_read_and_deleted() {
     let node = NodeDef {
         name: name.as_str().into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -18,7 +18,7 @@ impl World {
         let node = NodeDef {
             name: "n9".into(),
             agent: None,
-            uuid: String::new(),
+            uuid: Box::default(),
             address: "10.0.0.9".into(),
             tagged_addresses: Default::default(),
             meta: Default::default(),

@@ -40,7 +40,7 @@ async fn the_file_follows_the_instances_of_a_service() {
     let put_node = CatalogOp::PutNode(NodeDef {
         name: "n9".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.9".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -56,7 +56,7 @@ async fn an_alias_follows_another_node() {
     let unknown = status_and_output(Health::Critical, "Node OTHER could not be found");
     harness.until("the node is unknown", |harness| harness.check("a") == unknown).await;
     let own = harness.state().node(super::harness::NODE).unwrap().def.clone();
-    let other = NodeDef { name: "other".into(), agent: None, uuid: String::new(), ..own };
+    let other = NodeDef { name: "other".into(), agent: None, uuid: Box::default(), ..own };
     harness.catalog(CatalogOp::PutNode(other)).await;
     let empty = status_and_output(Health::Passing, "No checks found.");
     harness.until("the node has no checks", |harness| harness.check("a") == empty).await;

@@ -61,7 +61,7 @@ fn node_def(address: &str) -> NodeDef {
     NodeDef {
         name: NODE.into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: address.into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

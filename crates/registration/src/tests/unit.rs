@@ -202,7 +202,7 @@ fn a_node_has_the_id_that_its_config_gives_it() {
     let config = Config { node_id: Some(id), ..config(vec![]) };
     let mut local: LocalState = config.local_state().unwrap();
     local.identify(7, NodeId(1), Role::Edge);
-    assert_eq!(local.node.uuid, id.to_string());
+    assert_eq!(*local.node.uuid, id.to_string());
 }
 
 #[test]

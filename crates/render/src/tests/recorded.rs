@@ -195,7 +195,7 @@ fn node_def(name: &str) -> NodeDef {
     NodeDef {
         name: name.into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -137,9 +137,9 @@ fn member(id: NodeId, admission: &Admission) -> Member {
         name: admission.name.clone(),
         role: admission.role,
         peer_addr: admission.peer_addr,
-        client_urls: admission.client_urls.clone(),
+        client_urls: admission.client_urls.as_slice().into(),
         nonce: admission.nonce,
-        version: admission.version.clone(),
+        version: admission.version.as_str().into(),
         level: admission.level,
     }
 }
@@ -159,7 +159,7 @@ fn put(change_set: &mut ChangeSet<'_>, member: Member) {
 /// rejoin. Its certificate may still be valid by then while its join token isn't. Its URLs and
 /// release are cleared, because it reports them again when it returns.
 pub(super) fn mark_lost(change_set: &mut ChangeSet<'_>, member: &Member) {
-    let (client_urls, version) = (Vec::new(), String::new());
+    let (client_urls, version) = Default::default();
     let lost = Member { client_urls, version, ..member.clone() };
     change_set.push(Change::Member(member.id, None));
     change_set.push(Change::Lost(member.id, Some(lost)));
@@ -213,8 +213,8 @@ pub(super) fn update(
     check_feature_level(change_set, update.level)?;
     let updated = Member {
         peer_addr: update.peer_addr,
-        client_urls: update.client_urls.to_vec(),
-        version: update.version.to_owned(),
+        client_urls: update.client_urls.into(),
+        version: update.version.into(),
         level: update.level,
         ..Member::clone(&known)
     };

@@ -160,12 +160,12 @@ fn contest(
     if refused && is_alive(state, holder.id, &row, rival.seen) {
         return Some((row, Outcome::Refused(CommandRejected::name_held(holder))));
     }
-    match row.challenge.filter(|challenge| challenge.term == term) {
+    match row.challenge.as_ref().filter(|challenge| challenge.term == term) {
         Some(challenge) if challenge.expires <= rival.seen => return None,
         Some(_) => {}
         None => {
             let expires = rival.seen.plus(row.challenge_timeout());
-            row.challenge = Some(Challenge { term, expires });
+            row.challenge = Some(Box::new(Challenge { term, expires }));
         }
     }
     Some((row, Outcome::Challenged(holder.id)))

@@ -35,7 +35,7 @@ pub(super) fn claim(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(),
             _ => false,
         };
         if !is_renamed {
-            let id = def.uuid.as_str().into();
+            let id = def.uuid.as_ref().into();
             return Err(CommandRejected::NodeIdTaken { id, holder: row.def.name.clone() });
         }
     }
@@ -62,7 +62,7 @@ pub(super) fn restored(
 
 fn without_id(row: &NodeRow) -> NodeRow {
     let mut row = row.clone();
-    row.def.uuid.clear();
+    row.def.uuid = Box::default();
     row
 }
 
@@ -77,7 +77,7 @@ impl State {
             return Ok(());
         }
         Err(CommandRejected::NodeNameReserved {
-            id: def.uuid.as_str().into(),
+            id: def.uuid.as_ref().into(),
             name: def.name.clone(),
             holder: holder.clone(),
         })

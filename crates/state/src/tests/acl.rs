@@ -41,7 +41,7 @@ fn node(name: &str, address: &str) -> NodeDef {
     NodeDef {
         name: name.into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: address.into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

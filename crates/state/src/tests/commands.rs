@@ -223,7 +223,7 @@ fn put_node() -> impl Strategy<Value = CatalogOp> {
         CatalogOp::PutNode(NodeDef {
             name: name.into(),
             agent,
-            uuid: String::new(),
+            uuid: Box::default(),
             address: address.into(),
             tagged_addresses: Default::default(),
             meta: rack.then(|| ("rack".to_owned(), "1".to_owned())).into_iter().collect(),

@@ -26,7 +26,7 @@ pub fn web_at(address: &str) -> Vec<CatalogOp> {
     let node = NodeDef {
         name: "a".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: address.into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -147,9 +147,9 @@ pub fn member(id: NodeId, admission: &Admission) -> Member {
         name: admission.name.clone(),
         role: admission.role,
         peer_addr: admission.peer_addr,
-        client_urls: admission.client_urls.clone(),
+        client_urls: admission.client_urls.as_slice().into(),
         nonce: admission.nonce,
-        version: admission.version.clone(),
+        version: admission.version.as_str().into(),
         level: admission.level,
     }
 }

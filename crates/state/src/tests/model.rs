@@ -121,8 +121,8 @@ impl Model {
                 self.supports_level(*level)?;
                 member.level = *level;
                 member.peer_addr = *peer_addr;
-                member.client_urls = client_urls.clone();
-                member.version = version.clone();
+                member.client_urls = client_urls.as_slice().into();
+                member.version = version.as_str().into();
                 self.put_member(member);
                 Ok(Outcome::Done)
             }
@@ -485,7 +485,7 @@ impl Model {
             if follows && self.nodes_of(&[*agent]).is_empty() {
                 let lost = self.members.get(agent).unwrap().value;
                 self.members.remove(self.index + 1, agent);
-                let (client_urls, version) = (Vec::new(), String::new());
+                let (client_urls, version) = Default::default();
                 self.lost.put(self.index + 1, agent, Member { client_urls, version, ..lost });
             }
         }

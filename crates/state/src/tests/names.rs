@@ -48,7 +48,7 @@ fn node(name: &str, agent: Option<NodeId>, address: &str) -> CatalogOp {
     CatalogOp::PutNode(NodeDef {
         name: name.into(),
         agent,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: address.into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -14,7 +14,7 @@ fn put_node(store: &mut TestStore, name: &str, agent: Option<u64>, id: &str) -> 
     let def = NodeDef {
         name: name.into(),
         agent: agent.map(NodeId),
-        uuid: id.to_owned(),
+        uuid: id.into(),
         address: "a".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -200,7 +200,7 @@ fn with_instances() -> TestStore {
         ops.push(CatalogOp::PutNode(NodeDef {
             name: name.into(),
             agent: None,
-            uuid: String::new(),
+            uuid: Box::default(),
             address: "10.0.0.1".into(),
             tagged_addresses: Default::default(),
             meta: [("rack".to_owned(), name.to_owned())].into(),

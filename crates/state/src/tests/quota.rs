@@ -410,7 +410,7 @@ fn node() -> CatalogOp {
     CatalogOp::PutNode(NodeDef {
         name: "n".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

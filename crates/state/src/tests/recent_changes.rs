@@ -90,7 +90,7 @@ fn services(many: usize, port: i32) -> Command {
     let def = NodeDef {
         name: "a".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

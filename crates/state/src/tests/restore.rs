@@ -294,7 +294,7 @@ fn node(name: &str, agent: Option<NodeId>) -> CatalogOp {
     CatalogOp::PutNode(NodeDef {
         name: name.into(),
         agent,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -157,7 +157,7 @@ pub fn with_node() -> TestStore {
     let def = NodeDef {
         name: "n1".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

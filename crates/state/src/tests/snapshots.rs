@@ -178,7 +178,7 @@ fn equal_strings_are_shared_after_loading() {
     let def = NodeDef {
         name: "n1".into(),
         agent: None,
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),
@@ -227,7 +227,7 @@ fn sample() -> State {
     let put_node = CatalogOp::PutNode(NodeDef {
         name: "N1".into(),
         agent: Some(NodeId(1)),
-        uuid: String::new(),
+        uuid: Box::default(),
         address: "10.0.0.1".into(),
         tagged_addresses: Default::default(),
         meta: Default::default(),

@@ -52,9 +52,9 @@ pub fn agent(id: NodeId, name: &str, role: Role, policies: &[AclId]) -> [Change;
         name: NodeName::new(name).unwrap(),
         role,
         peer_addr: ([127, 0, 0, 1], 0).into(),
-        client_urls: Vec::new(),
+        client_urls: Box::default(),
         nonce: id.0.into(),
-        version: "1".to_owned(),
+        version: "1".into(),
         level: 3,
     };
     [Change::Member(id, Some(member)), Change::MemberPolicies(id, Some(policies.into()))]
@@ -286,7 +286,7 @@ fn a_view_has_the_targets_only_of_its_own_checks_and_of_those_that_the_api_shows
             let put_node = CatalogOp::PutNode(crate::NodeDef {
                 name: name.into(),
                 agent: None,
-                uuid: String::new(),
+                uuid: Box::default(),
                 address: "192.0.2.1".into(),
                 tagged_addresses: Default::default(),
                 meta: Default::default(),

@@ -34,8 +34,8 @@ fn selector(source_port: u16) -> (Selector, watch::Sender<Option<CurrentSource>>
             nonce: port.into(),
             role: Role::Server,
             peer_addr: addr(port),
-            client_urls: Vec::new(),
-            version: String::new(),
+            client_urls: Box::default(),
+            version: Box::default(),
             level: LEVEL,
         };
         Change::Member(member.id, Some(member))

@@ -92,7 +92,7 @@ impl FieldTable for Instance {
     const KIND: Type = INSTANCE;
     const FIELDS: &'static [Field<Self>] = &[
         ("Node", |it| Value::text(it.node.def.name.clone())),
-        ("NodeID", |it| Value::text(it.node.def.uuid.as_str())),
+        ("NodeID", |it| Value::text(&*it.node.def.uuid)),
         ("NodeAddress", |it| Value::text(it.node.def.address.clone())),
         ("NodeTaggedAddresses", |it| texts(it.node.def.tagged_addresses.iter())),
         ("NodeMeta", |it| meta(&it.node.def.meta)),
@@ -197,7 +197,7 @@ impl NodeRecord {
 impl FieldTable for NodeRecord {
     const KIND: Type = Type::Pointer("dependency.Node");
     const FIELDS: &'static [Field<Self>] = &[
-        ("ID", |it| Value::text(it.row.def.uuid.as_str())),
+        ("ID", |it| Value::text(&*it.row.def.uuid)),
         ("Node", |it| Value::text(it.row.def.name.clone())),
         ("Address", |it| Value::text(it.row.def.address.clone())),
         ("Datacenter", |it| Value::Text(it.datacenter.clone())),
