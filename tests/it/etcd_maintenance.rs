@@ -280,6 +280,23 @@ fn an_edge_reports_its_own_status_and_forwards_other_calls() {
 }
 
 #[test]
+fn an_edge_lists_its_advertised_url_for_clients_on_the_network() {
+    const URL: &str = "http://edge.example:2379";
+    let server = Agent::start(AgentSpec::server("server"));
+    let mut spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);
+    let local = spec.loopback.http();
+    spec.http =
+        format!(r#"listen: ["{local}", "0.0.0.0:0"], insecure: true, advertise: ["{URL}"]"#);
+    let edge = Agent::start(spec);
+    let status = edge.client().get("/status").unwrap().json();
+    let mut listeners = status["listeners"].as_array().unwrap().iter();
+    let on_network = listeners.find(|it| it["name"] == "http" && it["insecure"] == true).unwrap();
+    let address = on_network["address"].as_str().unwrap().replace("0.0.0.0", "127.0.0.1");
+    let list = edge.client().at(&address).post("/v3/cluster/member/list", "{}").unwrap().json();
+    assert_eq!(list["members"][0]["clientURLs"], json!([URL]), "{list}");
+}
+
+#[test]
 #[ignore = "needs etcdctl"]
 fn metrics_for_alerts_have_etcds_names() {
     let server = Agent::start(AgentSpec::server("server"));

@@ -91,6 +91,8 @@ pub struct Cluster {
     /// The names and addresses in `cluster.join`. Its commands are left out: they may not exist on
     /// another host, and their arguments may have credentials.
     pub join: Arc<[String]>,
+    /// This agent's URLs in etcd's member list.
+    pub client_urls: Arc<[String]>,
     /// The settings on which agents must agree, as this agent has read them at its start.
     pub shared_settings: Arc<SharedSettings>,
     /// True if this agent, as a server, adds the agents' CA to its backups.
@@ -129,6 +131,7 @@ impl Cluster {
                 .filter(|it| !it.starts_with(JOIN_COMMAND_PREFIX))
                 .cloned()
                 .collect(),
+            client_urls: config.client_urls.as_slice().into(),
             shared_settings: Arc::new(config.shared_settings.clone()),
             has_backup_key: config.backup_key.is_some(),
             replica,

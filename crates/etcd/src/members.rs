@@ -44,11 +44,11 @@ pub(super) async fn list(
 /// Returns the URLs under which the client of an edge reaches every server: those of the edge. The
 /// servers may be behind a firewall, or have certificates that the client doesn't trust.
 fn edge_urls(ctx: &CallContext, state: &State) -> Option<Vec<String>> {
-    let own = state.member(ctx.frontend.cluster.header_info().id);
-    let own = own.filter(|member| member.role.follows())?;
+    let cluster = &ctx.frontend.cluster;
+    state.member(cluster.header_info().id).filter(|member| member.role.follows())?;
     let urls = match &ctx.via {
         Some(LoopbackUrl(url)) => vec![url.to_string()],
-        None => own.client_urls.clone(),
+        None => cluster.client_urls.to_vec(),
     };
     (!urls.is_empty()).then_some(urls)
 }

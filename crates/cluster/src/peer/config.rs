@@ -63,7 +63,7 @@ pub struct Config {
     pub token: Option<JoinToken>,
     /// Takes the place of `token` for an edge.
     pub login: Option<JoinLogin>,
-    /// URLs of this agent that members show to clients.
+    /// This agent's URLs in etcd's member list.
     pub client_urls: Vec<String>,
     /// Lifetimes of the certificates that this agent issues.
     pub lifetimes: Lifetimes,
@@ -253,7 +253,8 @@ impl Config {
             nonce,
             role,
             peer_addr: self.advertise,
-            client_urls: self.client_urls.clone(),
+            // Only an edge or relay itself uses its URLs, and every agent would have to hold them.
+            client_urls: if role.follows() { Vec::new() } else { self.client_urls.clone() },
             version: env!("CARGO_PKG_VERSION").to_owned(),
             level: self.level,
             token: None,

@@ -13,7 +13,7 @@ use remora_state::{
 };
 
 use super::world::{Agent, World, until};
-use crate::{Cluster, ConfiguredRole, Consistency, KeepAlive, ReadError, TtlStatus};
+use crate::{Cluster, Config, ConfiguredRole, Consistency, KeepAlive, ReadError, TtlStatus};
 
 #[tokio::test(start_paused = true)]
 async fn an_agent_that_is_about_to_sync_is_waited_for() {
@@ -129,6 +129,20 @@ async fn a_silent_agent_is_marked_failed_after_its_ttl() {
     let after = beaten.elapsed();
     assert!(after >= ttl, "never early: {after:?}");
     assert!(after < ttl * 2, "nor late: {after:?}");
+    server.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_client_urls_of_servers_are_replicated() {
+    let world = World::new();
+    let with_url = |config| Config { client_urls: vec!["http://host:2379".to_owned()], ..config };
+    let server = Agent::start(with_url(world.server("s1", &[]))).await;
+    let edge = Agent::start(with_url(world.edge("e1", &[server.addr()]))).await;
+    edge.synced().await;
+    let state = edge.cluster.read(Consistency::Linearizable).await.unwrap();
+    let urls = ["s1", "e1"].map(|name| state.member_named(name).unwrap().client_urls.len());
+    assert_eq!(urls, [1, 0]);
+    edge.stop().await;
     server.stop().await;
 }
 
