@@ -31,14 +31,14 @@ use node::{Entries, Node};
 pub use map::TreeMap;
 pub use row_index::{Field, PrimaryKey, RowIndex};
 
-/// The maximum number of items or children in a node. A write to a shared tree copies one node per
-/// level, at the cost of a reference count per entry. Narrower nodes would take more memory.
-const MAX_WIDTH: usize = if cfg!(test) { 8 } else { 16 };
-/// A node other than the root is merged with a neighbor below this width.
-const MIN_WIDTH: usize = MAX_WIDTH / 4;
-
 /// An item of a [`Tree`]. Clones must be cheap.
 pub trait Item: Clone {
+    /// The maximum number of items or children in a node. A write to a shared tree copies one node per
+    /// level, at the cost of a reference count per entry. Narrower nodes would take more memory.
+    const MAX_WIDTH: usize = if cfg!(test) { 8 } else { 16 };
+    /// A node other than the root is merged with a neighbor below this width.
+    const MIN_WIDTH: usize = Self::MAX_WIDTH / 4;
+
     /// Returns the revision that wrote the item, or the index for a row of the catalog.
     fn revision(&self) -> Revision;
 

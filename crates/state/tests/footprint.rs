@@ -146,7 +146,7 @@ fn the_pods_of_a_service_share_what_they_have_in_common() {
         (1..=COUNT).flat_map(pod).for_each(|command| apply(&mut server, command));
     });
     let pod = logged.bytes_current as usize / COUNT;
-    assert!(pod <= 1230, "a pod takes {pod} bytes");
+    assert!(pod <= 1160, "a pod takes {pod} bytes");
 }
 
 /// Returns a registration whose three rows are edited.

@@ -108,8 +108,8 @@ impl State {
         prefix: &str,
     ) -> impl Iterator<Item = (&'a Folded, &'a Arc<NodeRow>)> {
         let folded = Folded::new(prefix);
-        let first = folded.clone();
         let index = &self.catalog.address_index.node_ids;
+        let first = folded.clone();
         let found = index.iter_from(move |known| *known < *first.as_str());
         found
             .take_while(move |row| fold(&row.def.uuid).starts_with(folded.as_str()))

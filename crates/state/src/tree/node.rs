@@ -8,7 +8,7 @@ use std::sync::Arc;
 use remora_model::Revision;
 
 use super::heads::Heads;
-use super::{Item, MAX_WIDTH, MIN_WIDTH, Subtree};
+use super::{Item, Subtree};
 
 #[derive(Clone)]
 pub(super) struct Node<T> {
@@ -164,7 +164,7 @@ impl<T: Item> Node<T> {
             }
             Entries::Branch { children, .. } => {
                 let was_first = children[at].remove(item, order);
-                if children[at].node.width() < MIN_WIDTH {
+                if children[at].node.width() < T::MIN_WIDTH {
                     let left = at.saturating_sub(1);
                     let count = merge(children, left);
                     self.reindex(2, left..left + count);
@@ -237,7 +237,7 @@ impl<T: Item> Subtree<T> {
     }
 
     pub(super) fn split_if_overfull(&mut self) -> Option<Subtree<T>> {
-        if self.node.width() <= MAX_WIDTH {
+        if self.node.width() <= T::MAX_WIDTH {
             return None;
         }
         let left = Arc::make_mut(&mut self.node);

@@ -34,6 +34,9 @@ impl<F: Field> Clone for Entry<F> {
 }
 
 impl<F: Field> Item for Entry<F> {
+    /// Members and nodes change seldom, so memory counts more here than the cost of a write.
+    const MAX_WIDTH: usize = if cfg!(test) { 8 } else { 64 };
+
     fn revision(&self) -> Revision {
         0
     }
@@ -46,7 +49,7 @@ impl<F: Field> Default for RowIndex<F> {
 }
 
 impl<F: Field> RowIndex<F> {
-    /// Follows a row that is added, changed or removed.
+    /// Updates the index when a row is added, changed or removed.
     pub fn replace(&mut self, old: Option<&Arc<F::Row>>, new: Option<&Arc<F::Row>>) {
         let has_field = |row: &&Arc<F::Row>| F::of(row).is_some();
         if let Some(old) = old.filter(has_field) {
@@ -57,7 +60,7 @@ impl<F: Field> RowIndex<F> {
         }
     }
 
-    /// Returns the rows after those for whose field `is_before` holds. It must hold for a prefix of them.
+    /// Returns the rows in order, from the first one for whose field `is_before` is false.
     pub fn iter_from<P: Fn(F::Value<'_>) -> bool>(
         &self,
         is_before: P,

@@ -52,10 +52,10 @@ fn check(subtree: &Subtree<Row>, min_width: usize) -> usize {
     let node = &subtree.node;
     let Subtree { len, newest, bytes, .. } = Subtree::of(Node::clone(node));
     assert_eq!((subtree.len, subtree.newest, subtree.bytes), (len, newest, bytes));
-    assert!((min_width..=MAX_WIDTH).contains(&node.width()), "width {}", node.width());
+    assert!((min_width..=Row::MAX_WIDTH).contains(&node.width()), "width {}", node.width());
     let Entries::Branch { children, firsts } = &node.entries else { return 1 };
     assert!(firsts.iter().eq(children.iter().map(|child| child.node.first())));
-    let depths: Vec<usize> = children.iter().map(|child| check(child, MIN_WIDTH)).collect();
+    let depths: Vec<usize> = children.iter().map(|child| check(child, Row::MIN_WIDTH)).collect();
     assert!(depths.len() > 1 && depths.iter().all(|depth| *depth == depths[0]), "{depths:?}");
     depths[0] + 1
 }
@@ -127,14 +127,14 @@ fn the_changes_of_a_range_are_found_without_visiting_it() {
     VISITS.set(0);
     assert_eq!(tree.newest(3..19_997), Some(2));
     assert_eq!(tree.newer_than(3..19_997, 1).collect::<Vec<_>>(), [&Row(12_345, 2)]);
-    assert!(VISITS.get() <= 4 * MAX_WIDTH, "{} items were visited", VISITS.get());
+    assert!(VISITS.get() <= 4 * Row::MAX_WIDTH, "{} items were visited", VISITS.get());
     let comparisons = Cell::new(0);
     let order = |left: &Row, right: &Row| {
         comparisons.set(comparisons.get() + 1);
         left.0.cmp(&right.0)
     };
     assert_eq!(tree.differences(&old, order).collect::<Vec<_>>(), [&Row(12_345, 2)]);
-    assert!(comparisons.get() <= 4 * MAX_WIDTH, "{comparisons:?}");
+    assert!(comparisons.get() <= 4 * Row::MAX_WIDTH, "{comparisons:?}");
 }
 
 #[test]
