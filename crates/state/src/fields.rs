@@ -15,13 +15,14 @@ impl PrimaryKey for Member {
     }
 }
 
+/// The table of nodes has the same key: the name in lower case.
 impl PrimaryKey for NodeRow {
     fn cmp_keys(&self, other: &NodeRow) -> Ordering {
         fold(&self.def.name).cmp(&fold(&other.def.name))
     }
 }
 
-/// In lower case.
+/// A member's name, in lower case.
 #[derive(Clone)]
 pub struct MemberName;
 
@@ -58,7 +59,7 @@ impl Field for NodeAgent {
     }
 }
 
-/// A node whose address is a host name has none.
+/// A node's address, unless that is a host name.
 #[derive(Clone)]
 pub struct NodeIp;
 
@@ -71,7 +72,7 @@ impl Field for NodeIp {
     }
 }
 
-/// In lower case.
+/// A node's ID, in lower case.
 #[derive(Clone)]
 pub struct NodeUuid;
 

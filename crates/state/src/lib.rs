@@ -171,7 +171,7 @@ pub struct State {
     lost: OrdMap<NodeId, Arc<Member>>,
     /// Derived: the members and the lost members, by name.
     agent_names: RowIndex<MemberName>,
-    /// Derived: the same by join nonce.
+    /// Derived: the members and the lost members, by join nonce.
     agent_nonces: RowIndex<MemberNonce>,
     /// Derived: the servers and relays among these agents. Edges may be a thousand times as many.
     upstreams: OrdSet<NodeId>,
@@ -398,7 +398,8 @@ impl State {
 
     /// Returns a node's name. If an agent has that name too, the string is the agent's.
     fn shared_name(&self, name: &Folded) -> Folded {
-        self.agent_named(name).map_or_else(|| name.clone(), |agent| agent.name.folded())
+        let known = self.agent_named(name).map(|agent| agent.name.folded());
+        known.filter(|known| known == name).unwrap_or_else(|| name.clone())
     }
 
     /// Returns the lease, if it was granted and hasn't ended.

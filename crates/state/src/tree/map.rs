@@ -60,7 +60,7 @@ impl<K: Clone + Ord, V: Clone> TreeMap<K, V> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// Returns the value before this key, and the next two. The first of those has the key, if any has.
+    /// Returns the values of the last key below this one, and of the first two keys from this one on.
     pub fn around(&self, key: &K) -> impl Iterator<Item = &V> + use<'_, K, V> {
         let rank = self.0.rank(None, |known| known.0 < *key);
         self.0.range(rank.saturating_sub(1)..rank + 2).map(|entry| &entry.1)
@@ -74,13 +74,13 @@ impl<K: Clone + Ord, V: Clone> TreeMap<K, V> {
         self.0.remove(None, |known| known.0.cmp(key));
     }
 
-    /// Edits the value of a key, if there is one. The tree lends no mutable reference, because its
-    /// branches hold copies of some entries.
+    /// Edits the value of a key, if there is one. The entry leaves the tree meanwhile. An edit of a
+    /// clone would have to copy whatever the value holds in an `Arc`, every time.
     pub fn update(&mut self, key: &K, edit: impl FnOnce(&mut V)) {
-        let Some((key, value)) = self.get_key_value(key) else { return };
-        let (key, mut value) = (key.clone(), value.clone());
-        edit(&mut value);
-        self.insert(key, value);
+        if let Some(Entry(key, mut value)) = self.0.remove(None, |known| known.0.cmp(key)) {
+            edit(&mut value);
+            self.insert(key, value);
+        }
     }
 
     /// Returns true if one map is a clone of the other, and neither was written since.
@@ -104,10 +104,20 @@ impl<K: Clone + Ord, V: Clone + PartialEq> TreeMap<K, V> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::sync::Arc;
 
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn an_update_gets_the_only_reference_to_its_value() {
+        let mut map = TreeMap::default();
+        (0..100).for_each(|key| map.insert(key, Arc::new(())));
+        for key in 0..100 {
+            map.update(&key, |value| assert_eq!(Arc::strong_count(value), 1, "{key}"));
+        }
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
