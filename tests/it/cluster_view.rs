@@ -226,9 +226,11 @@ fn an_edge_with_a_token_waits_for_its_reload_slot() {
     };
     run("remora files --wait 60s");
 
-    let while_locked = "remora kv put web/color red; \
-        timeout 20 sh -c 'until test $(remora kv ls remora/reload/app/ | wc -l) = 2; do sleep 0.1; done' \
-        && remora files";
+    // Fetching the keys of the queue makes the edge render the file again, so for a moment after it
+    // has queued, the file is pending for another cause.
+    let while_locked = "remora kv put web/color red; timeout 20 sh -c ' \
+        until test $(remora kv ls remora/reload/app/ | wc -l) = 2; do sleep 0.1; done; \
+        until remora files | grep reload; do sleep 0.1; done'";
     fs::write(agents.server.path("locked.sh"), while_locked).unwrap();
     assert_has(
         &run("remora lock remora/reload/app -- sh locked.sh"),
