@@ -89,7 +89,9 @@ def check_values(cluster):
 
     backup = str(cluster.directory / "backup")
     result = leader.cli("snapshot", "save", backup)
-    require(result.returncode == 0 and "warning" not in result.stderr, result.stderr)
+    # These servers have no backup key, so that one warning is expected.
+    warnings = [line for line in result.stderr.splitlines() if "warning" in line and "backup_key_file" not in line]
+    require(result.returncode == 0 and not warnings, result.stderr)
     for server in cluster.servers:
         server.stop()
     with type(cluster)() as other:
