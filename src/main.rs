@@ -1,11 +1,18 @@
 //! The `remora` binary. All logic is in the library, so that tests and tools can use it.
 
-use remora::allocator::Allocator;
+use remora::allocator::{self, Allocator};
 use remora_lifecycle::WipingAllocator;
 use remora_lifecycle::process::keeper;
 
 #[global_allocator]
 static ALLOCATOR: WipingAllocator<Allocator> = WipingAllocator(Allocator);
+
+#[expect(unsafe_code, reason = "Rust's runtime allocates before it calls `main`")]
+#[used]
+// SAFETY: the C library calls each entry of this section as a C function without a result, and does
+// so before there is a second thread.
+#[unsafe(link_section = ".init_array")]
+static CONFIGURE_ALLOCATOR: unsafe extern "C" fn() = allocator::configure;
 
 fn main() -> std::process::ExitCode {
     keeper::run_if_requested();

@@ -419,8 +419,9 @@ def cells():
             rows[f"small-edge/{name}/{moment}"] = (check_small_edge, name, moment)
     for percent in (0, 20, 40, 100):
         rows[f"quota/restore-over/{percent}"] = (check_restore_over_data, percent)
-        for size in (256, 384, 1024):
-            rows[f"quota/restore-over/{percent}/rlimit-{size}"] = (check_restore_over_data, percent, size * MIB)
+        for size, workers in ((256, 2), (384, 2), (1024, 2), (256, 16), (384, 16), (1024, 16), (576, 64), (1024, 64)):
+            name = f"quota/restore-over/{percent}/rlimit-{size}/workers-{workers}"
+            rows[name] = (check_restore_over_data, percent, size * MIB, workers)
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),

@@ -19,11 +19,28 @@ use crate::limits;
 
 const MIB: usize = 1024 * 1024;
 
+/// Returns a size of the agent's process, by its name in `/proc/PID/status`.
+fn read_memory(agent: &Agent, field: &str) -> usize {
+    let status = fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap();
+    line.trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1024
+}
+
 /// Returns the most memory that the agent has had resident.
 fn peak_memory(agent: &Agent) -> usize {
-    let status = fs::read_to_string(format!("/proc/{}/status", agent.pid())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    line.trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1024
+    read_memory(agent, "VmHWM")
+}
+
+/// With mimalloc's defaults, the data limit would count a whole arena, or 4 MiB for each size class.
+#[test]
+fn an_agent_under_a_data_limit_reserves_little_that_it_does_not_use() {
+    let agent = Agent::start(capped());
+    for kibibytes in [90, 110, 130, 160, 190, 230, 280, 340, 410, 500] {
+        let response = agent.client().put(&format!("/v1/kv/{kibibytes}"), text(kibibytes * 1024));
+        assert_eq!(response.unwrap().status, 200);
+    }
+    let unused = read_memory(&agent, "VmData") - read_memory(&agent, "RssAnon");
+    assert!(unused < 96 * MIB, "{} MiB", unused / MIB);
 }
 
 #[test]

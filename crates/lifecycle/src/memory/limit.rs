@@ -1,15 +1,21 @@
 //! The memory that this process may use, and what it does use.
 
 use std::fs::read_to_string;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
+use std::{env, thread};
 
 use rustix::process::{Resource, getrlimit};
 
 /// Assumed on a system that reports no limit.
 const DEFAULT: u64 = 8 << 30;
 /// What `RLIMIT_DATA` counts beyond the resident memory: the untouched parts of the threads' stacks,
-/// and of the allocator's pages. A busy server has 70 to 110 MiB of those.
+/// and the pages that the allocator has freed. A busy server has 60 MiB of those, and 3 MiB more for
+/// each further worker thread.
 const RESERVED: u64 = 128 << 20;
+/// The number of worker threads for which `RESERVED` suffices, and what each further one adds.
+const COVERED_WORKERS: u64 = 16;
+const RESERVED_PER_WORKER: u64 = 4 << 20;
 
 /// Returns the least of `RLIMIT_DATA`, the limits of the cgroups and the machine's memory.
 pub(super) fn read_limit() -> usize {
@@ -18,16 +24,24 @@ pub(super) fn read_limit() -> usize {
     // A cgroup without a limit has `max`, which is no number.
     let read = |file: &PathBuf| read_to_string(file).ok()?.trim().parse::<u64>().ok();
     let machine = parse_size(&read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
-    let data_limit = getrlimit(Resource::Data).current.map(within_data_limit);
+    let data_limit = getrlimit(Resource::Data).current;
+    let data_limit = data_limit.map(|limit| within_data_limit(limit, worker_threads()));
     let limits = files.iter().filter_map(read).chain(data_limit);
     let least = limits.fold(machine.unwrap_or(DEFAULT), u64::min);
     usize::try_from(least).unwrap_or(usize::MAX)
 }
 
+/// Returns the number of worker threads that tokio starts. The budget may be read before it does.
+fn worker_threads() -> u64 {
+    let configured = env::var("TOKIO_WORKER_THREADS").ok().and_then(|text| text.parse().ok());
+    configured.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get) as u64)
+}
+
 /// Returns the resident memory that fits into this `RLIMIT_DATA`.
-fn within_data_limit(limit: u64) -> u64 {
+fn within_data_limit(limit: u64, workers: u64) -> u64 {
+    let reserved = RESERVED + workers.saturating_sub(COVERED_WORKERS) * RESERVED_PER_WORKER;
     // A small agent has also reserved less.
-    limit - RESERVED.min(limit / 2)
+    limit - reserved.min(limit / 2)
 }
 
 /// Returns the anonymous resident memory, or 0 if that is unknown. The kernel can reclaim the rest.
@@ -66,8 +80,11 @@ mod tests {
 
     #[test]
     fn a_data_limit_leaves_room_for_reserved_memory() {
-        let usable = [64, 256, 384, 1024].map(|mebibytes| within_data_limit(mebibytes << 20) >> 20);
-        assert_eq!(usable, [32, 128, 256, 896]);
+        let usable =
+            |workers| [64, 256, 384, 1024].map(|it| within_data_limit(it << 20, workers) >> 20);
+        assert_eq!(usable(2), [32, 128, 256, 896]);
+        assert_eq!(usable(16), usable(2));
+        assert_eq!(usable(64), [32, 128, 192, 704]);
     }
 
     #[test]
