@@ -1,13 +1,13 @@
 //! mimalloc, without its path for aligned blocks where every block is aligned anyway.
 
+pub mod data_limit;
+
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::ffi::{c_int, c_long};
 use std::time::{Duration, Instant};
 
 use libmimalloc_sys::{mi_malloc, mi_zalloc};
 use mimalloc::MiMalloc;
-use rustix::process::{Resource, getrlimit};
 
 /// `MiMalloc` asks for an aligned block each time. Unless the size is a power of two, mimalloc then
 /// takes its slow path and adds room for the alignment, so that most blocks get the next larger size
@@ -51,36 +51,10 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-#[expect(unsafe_code, reason = "the crate declares these only with a further dependency")]
-// SAFETY: these are the signatures in mimalloc.h. Any thread may call `mi_collect` at any time.
+#[expect(unsafe_code, reason = "the crate declares this function only with a further dependency")]
+// SAFETY: this is the signature in mimalloc.h, and any thread may call it at any time.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
-    fn mi_option_set(option: c_int, value: c_long);
-}
-
-/// Positions in the enum `mi_option_e` of mimalloc.h, for which the crate has no constants.
-const ARENA_EAGER_COMMIT: c_int = 4;
-const PAGE_COMMIT_ON_DEMAND: c_int = 40;
-
-/// Adapts mimalloc to the process's limits. Call it before the first allocation.
-///
-/// By default mimalloc maps whole arenas and pages as writable, and relies on untouched memory being
-/// free. But `RLIMIT_DATA` counts it: up to 4 MiB for each size class of each thread, and enough of an
-/// arena to leave none for a new thread's stack. So under that limit, memory becomes writable only as
-/// it is used, at the cost of a system call for each step of growth.
-///
-/// # Safety
-///
-/// The process must have no other thread.
-#[expect(unsafe_code, reason = "mimalloc's options are not synchronized")]
-pub unsafe extern "C" fn configure() {
-    if getrlimit(Resource::Data).current.is_some() {
-        // SAFETY: each call stores one number, which no other thread can be reading.
-        unsafe {
-            mi_option_set(ARENA_EAGER_COMMIT, 0);
-            mi_option_set(PAGE_COMMIT_ON_DEMAND, 1);
-        }
-    }
 }
 
 /// Returns all free memory to the system now, instead of after mimalloc's delay.

@@ -1,6 +1,6 @@
 //! The `remora` binary. All logic is in the library, so that tests and tools can use it.
 
-use remora::allocator::{self, Allocator};
+use remora::allocator::{Allocator, data_limit};
 use remora_lifecycle::WipingAllocator;
 use remora_lifecycle::process::keeper;
 
@@ -12,7 +12,7 @@ static ALLOCATOR: WipingAllocator<Allocator> = WipingAllocator(Allocator);
 // SAFETY: the C library calls each entry of this section as a C function without a result, and does
 // so before there is a second thread.
 #[unsafe(link_section = ".init_array")]
-static CONFIGURE_ALLOCATOR: unsafe extern "C" fn() = allocator::configure;
+static RESERVE_ARENAS: unsafe extern "C" fn() = data_limit::reserve_arenas;
 
 fn main() -> std::process::ExitCode {
     keeper::run_if_requested();

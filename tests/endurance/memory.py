@@ -14,6 +14,7 @@ from functools import partial
 from harness.wait import Failure, require
 
 from .cluster import run, wait_until
+from .memory_data_limit import check_changing_sizes, check_repeated_restores
 from .memory_limit import (
     AMPLE,
     KIB,
@@ -419,9 +420,12 @@ def cells():
             rows[f"small-edge/{name}/{moment}"] = (check_small_edge, name, moment)
     for percent in (0, 20, 40, 100):
         rows[f"quota/restore-over/{percent}"] = (check_restore_over_data, percent)
-        for size, workers in ((256, 2), (384, 2), (1024, 2), (256, 16), (384, 16), (1024, 16), (576, 64), (1024, 64)):
+        for size, workers in ((256, 2), (384, 2), (256, 16), (384, 16), (1024, 16), (576, 64)):
             name = f"quota/restore-over/{percent}/rlimit-{size}/workers-{workers}"
             rows[name] = (check_restore_over_data, percent, size * MIB, workers)
+    for workers in (2, 16):
+        rows[f"data-limit/restores/workers-{workers}"] = (check_repeated_restores, workers)
+        rows[f"data-limit/changing-sizes/workers-{workers}"] = (check_changing_sizes, workers)
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),

@@ -94,9 +94,11 @@ class LimitedCluster(Cluster):
             self.limit_data_segment(agent, size + min(size, RESERVED))
         return agent
 
-    def limit_data_segment(self, agent, size):
+    def limit_data_segment(self, agent, size, workers=2):
         """Sets RLIMIT_DATA to exactly this size, even where a cgroup is available."""
         self.mechanism = "RLIMIT_DATA"
+        # The limit counts the threads' stacks, so their number must not depend on the machine.
+        agent.env["TOKIO_WORKER_THREADS"] = str(workers)
         agent.set_limits = lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size))
         return agent
 

@@ -105,10 +105,8 @@ def check_values(cluster):
 def check_restore_over_data(cluster, percent, data_limit=None, workers=2):
     """A backup of a full server meets other data, which fills this share of the quota."""
     if data_limit:
-        server = cluster.limit_data_segment(cluster.add_servers(1)[0], data_limit)
-        # As on a machine with this many cores. Each thread reserves memory that the limit counts.
-        server.env["TOKIO_WORKER_THREADS"] = str(workers)
-        cluster.start_servers()
+        cluster.limit_data_segment(cluster.add_servers(1)[0], data_limit, workers)
+        [server] = cluster.start_servers()
     else:
         server = cluster.start_server()
     require(is_out_of_space(Filler(server, VALUES).grow(data_limit or SERVER)), "no write was refused")

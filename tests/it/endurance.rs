@@ -39,6 +39,12 @@ fn legal_requests_do_not_exhaust_memory() {
 
 #[test]
 #[ignore = "needs root"]
+fn freed_memory_does_not_count_against_a_data_limit() {
+    run_sample("memory/data-limit/restores/workers-16");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn rows_are_filtered_by_their_caller() {
     run_sample("rights/rows");
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use remora_testkit::Agent;
+use remora_testkit::{Agent, AgentSpec};
 
 use super::access::start_with_acls;
 use super::queries::large_pattern;
@@ -34,13 +34,17 @@ fn peak_memory(agent: &Agent) -> usize {
 /// With mimalloc's defaults, the data limit would count a whole arena, or 4 MiB for each size class.
 #[test]
 fn an_agent_under_a_data_limit_reserves_little_that_it_does_not_use() {
-    let agent = Agent::start(capped());
-    for kibibytes in [90, 110, 130, 160, 190, 230, 280, 340, 410, 500] {
-        let response = agent.client().put(&format!("/v1/kv/{kibibytes}"), text(kibibytes * 1024));
-        assert_eq!(response.unwrap().status, 200);
+    // The larger limit needs several arenas, and a larger table of their pages.
+    for (limit, max_unused) in [(640 * MIB, 96 * MIB), (8192 * MIB, 160 * MIB)] {
+        let before = format!("ulimit -d {} || exit 1\nexport TOKIO_WORKER_THREADS=4", limit / 1024);
+        let agent = Agent::start(AgentSpec { before, ..capped() });
+        for kibibytes in [90, 110, 130, 160, 190, 230, 280, 340, 410, 500] {
+            let path = format!("/v1/kv/{kibibytes}");
+            assert_eq!(agent.client().put(&path, text(kibibytes * 1024)).unwrap().status, 200);
+        }
+        let unused = read_memory(&agent, "VmData") - read_memory(&agent, "RssAnon");
+        assert!(unused < max_unused, "{} MiB of {} MiB", unused / MIB, limit / MIB);
     }
-    let unused = read_memory(&agent, "VmData") - read_memory(&agent, "RssAnon");
-    assert!(unused < 96 * MIB, "{} MiB", unused / MIB);
 }
 
 #[test]

@@ -10,8 +10,7 @@ use rustix::process::{Resource, getrlimit};
 /// Assumed on a system that reports no limit.
 const DEFAULT: u64 = 8 << 30;
 /// What `RLIMIT_DATA` counts beyond the resident memory: the untouched parts of the threads' stacks,
-/// and the pages that the allocator has freed. A busy server has 60 MiB of those, and 3 MiB more for
-/// each further worker thread.
+/// and of the allocator's pages. A busy server with 16 worker threads has 70 to 105 MiB of those.
 const RESERVED: u64 = 128 << 20;
 /// The number of worker threads for which `RESERVED` suffices, and what each further one adds.
 const COVERED_WORKERS: u64 = 16;
