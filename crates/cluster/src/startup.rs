@@ -197,16 +197,15 @@ impl Startup {
         serve(listener, tls, services, &self.context.tasks, &self.listening);
     }
 
-    /// Opens the log, or starts to join. Permanent errors are returned here. Everything that
-    /// depends on other agents continues in the background.
+    /// Resumes the stored membership, or starts to join. Permanent errors are returned here.
+    /// Everything that depends on other agents continues in the background.
     async fn resume_or_join(
         self,
         identity_store: Option<IdentityStore>,
         writer: Writer,
     ) -> Result<(), ClusterError> {
         let Some(identity_store) = identity_store else {
-            self.spawn(writer, None, None);
-            return Ok(());
+            return self.resume_follower_or_join(None, writer);
         };
         let alone = self.config.join.is_empty() && identity_store.loss().is_none();
         let me = match identity_store.admitted() {
@@ -221,10 +220,7 @@ impl Startup {
                 me
             }
             None if alone => self.bootstrap(&identity_store)?,
-            None => {
-                self.spawn(writer, Some(identity_store), None);
-                return Ok(());
-            }
+            None => return self.resume_follower_or_join(Some(identity_store), writer),
         };
         match identity_store.open(me, &self.config).await {
             Ok(ready) => self.serve(me, identity_store, ready, writer).await,
@@ -243,6 +239,25 @@ impl Startup {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Resumes as the edge or relay that this agent was before, or else starts to join. Resuming needs
+    /// no other agent, and must not wait for a task: clients may have queued at the sockets during the
+    /// restart, and an agent that is still joining rejects their requests.
+    fn resume_follower_or_join(
+        self,
+        identity_store: Option<IdentityStore>,
+        writer: Writer,
+    ) -> Result<(), ClusterError> {
+        match self.agent_credentials.me().filter(|me| me.role == self.config.follower_role()) {
+            Some(me) => {
+                let admission = self.follower_admission(identity_store.as_ref())?;
+                resumed(&self.config.name, me.id, me.role);
+                self.follow(me.id, admission, writer);
+            }
+            None => self.spawn(writer, identity_store, None),
+        }
+        Ok(())
     }
 
     /// Creates the identity and the authority of a new cluster's first server.
@@ -305,14 +320,6 @@ impl Startup {
             }
             identity_store.forget()?;
             self.agent_credentials.forget();
-        }
-        if let Some(me) =
-            self.agent_credentials.me().filter(|me| me.role == self.config.follower_role())
-        {
-            let admission = self.follower_admission(identity_store.as_ref())?;
-            resumed(&self.config.name, me.id, me.role);
-            self.follow(me.id, admission, writer);
-            return Ok(());
         }
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         let mut failures = JoinFailures::new(&self.context.status_board);

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::extents::register;
 use super::world::{Agent, World, until};
-use crate::CatalogAge;
+use crate::{CatalogAge, Config, ConfiguredRole};
 
 fn finds(edge: &Agent, service: &str) -> bool {
     edge.cluster.lookup_snapshot().healthy(service, None).count() == 1
@@ -39,5 +39,26 @@ async fn the_last_catalog_serves_lookups_until_the_edge_has_synced() {
         network.open("e1", "s1");
         until("lookups are current", || finds(&edge, "cache")).await;
         assert!(matches!(edge.cluster.catalog_age(), Some(CatalogAge::Replicated(_))));
+    }
+}
+
+/// A service manager keeps the agent's sockets, so a request may be waiting when the agent starts.
+#[tokio::test(start_paused = true)]
+async fn the_first_registration_after_a_restart_is_accepted() {
+    for role in [ConfiguredRole::Edge, ConfiguredRole::Relay, ConfiguredRole::Auto] {
+        let (world, network) = World::with_test_network();
+        let server = world.servers(1).await.remove(0);
+        let join = [server.addr()];
+        let config = match role {
+            ConfiguredRole::Relay => world.relay("e1", &join),
+            _ => world.edge("e1", &join),
+        };
+        let edge = Agent::start(Config { role, data_dir: Some(world.path("e1")), ..config }).await;
+        edge.synced().await;
+        let config = edge.stop().await;
+
+        network.block("e1", "s1");
+        let edge = Agent::start(config).await;
+        assert!(edge.cluster.wait_until_registers_offline().await, "{role:?}");
     }
 }
