@@ -7,6 +7,7 @@ from harness.wait import require
 
 from .memory_limit import MIB, RESERVED, SERVER
 from .memory_load import encode, require_reads
+from .memory_quota import try_restore
 from .memory_tables import etcd, is_out_of_space, key_range
 
 # The largest value that the allocator puts in a page with others, and so the size of a request.
@@ -14,12 +15,6 @@ LARGE = 500_000
 RESTORES = 10
 # Every so many values survive a deletion, and keep the allocator from using their region for another size.
 SURVIVOR_STRIDE = 40
-
-
-def start_server(cluster, size, workers, config=None):
-    server = cluster.limit_data_segment(cluster.add_servers(1, config)[0], size, workers)
-    cluster.start_servers()
-    return server
 
 
 def fill(server, value_size):
@@ -41,20 +36,19 @@ def fill(server, value_size):
 
 
 def check_repeated_restores(cluster, workers):
-    server = start_server(cluster, SERVER + RESERVED, workers)
+    server = cluster.start_server_with_data_limit(SERVER + RESERVED, workers)
     fill(server, LARGE)
     backup = str(cluster.directory / "backup")
     require(server.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
-    for _ in range(RESTORES):
-        result = server.cli("snapshot", "restore", backup)
-        server.require_running()
-        require(result.returncode == 0 or "memory" in result.stderr.splitlines()[-1], result.stderr)
+    done = sum(try_restore(server, backup) for _ in range(RESTORES))
+    cluster.remarks.append(f"{done} of {RESTORES} restores done")
+    require(done > 1, "no restore has succeeded after another")
     require_reads(server)
 
 
 def check_changing_sizes(cluster, workers):
     """Under an operator's quota, the values of each size take most of the memory in turn."""
-    server = start_server(cluster, 768 * MIB, workers, {"limits": {"quota": "2GiB"}})
+    server = cluster.start_server_with_data_limit(768 * MIB, workers, {"limits": {"quota": "2GiB"}})
     for value_size in (400_000, 8_000, 60_000):
         fill(server, value_size)
         server.must(*etcd("kv/deleterange", **key_range("drop")))

@@ -106,6 +106,10 @@ class LimitedCluster(Cluster):
         self.limit(self.add_servers(1, config)[0], size)
         return self.start_servers()[0]
 
+    def start_server_with_data_limit(self, size, workers, config=None):
+        self.limit_data_segment(self.add_servers(1, config)[0], size, workers)
+        return self.start_servers()[0]
+
     def start_sidecar(self, policies=()):
         return self.limit(self.add_edge("edge", policies=policies), read_sidecar_limit()).start()
 

@@ -102,11 +102,18 @@ def check_values(cluster):
         cluster.remarks.append(f"restore: {other.summarize()}")
 
 
+def try_restore(server, backup, *flags):
+    """Returns whether the restore has succeeded. It may fail only for lack of memory."""
+    result = server.cli("snapshot", "restore", *flags, backup)
+    server.require_running()
+    require(result.returncode == 0 or "memory" in result.stderr.splitlines()[-1], result.stderr)
+    return result.returncode == 0
+
+
 def check_restore_over_data(cluster, percent, data_limit=None, workers=2):
     """A backup of a full server meets other data, which fills this share of the quota."""
     if data_limit:
-        cluster.limit_data_segment(cluster.add_servers(1)[0], data_limit, workers)
-        [server] = cluster.start_servers()
+        server = cluster.start_server_with_data_limit(data_limit, workers)
     else:
         server = cluster.start_server()
     require(is_out_of_space(Filler(server, VALUES).grow(data_limit or SERVER)), "no write was refused")
@@ -119,11 +126,8 @@ def check_restore_over_data(cluster, percent, data_limit=None, workers=2):
     server.must(*etcd("kv/deleterange", **key_range("k")))
     Filler(server, VALUES).grow(server.status()["quota"] * percent // 100)
     for flags in (["--dry-run"], []):
-        result = server.cli("snapshot", "restore", *flags, backup)
-        server.require_running()
-        is_refused = "memory" in result.stderr.splitlines()[-1] if result.returncode else False
-        require(result.returncode == 0 or is_refused, result.stderr)
-        cluster.remarks.append(f"{' '.join(['restore', *flags])}: {'refused' if is_refused else 'done'}")
+        outcome = "done" if try_restore(server, backup, *flags) else "refused"
+        cluster.remarks.append(f"{' '.join(['restore', *flags])}: {outcome}")
     require_reads(server)
 
 

@@ -65,8 +65,12 @@ impl Case {
 
 /// Returns an agent with 512 MiB. Its allocations fail beyond that and the 128 MiB that it may reserve.
 fn capped() -> AgentSpec {
+    with_data_limit(640 * 1024 * 1024)
+}
+
+fn with_data_limit(bytes: usize) -> AgentSpec {
     // Stacks count too, so the number of threads must not depend on the machine.
-    let before = "ulimit -d 655360 || exit 1\nexport TOKIO_WORKER_THREADS=4".to_owned();
+    let before = format!("ulimit -d {} || exit 1\nexport TOKIO_WORKER_THREADS=4", bytes / 1024);
     AgentSpec { before, in_memory: true, ..AgentSpec::server("capped") }
 }
 

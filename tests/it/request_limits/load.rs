@@ -10,11 +10,11 @@ use bytes::Bytes;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use remora_testkit::{Agent, AgentSpec};
+use remora_testkit::Agent;
 
 use super::access::start_with_acls;
 use super::queries::large_pattern;
-use super::{capped, encode, get, http2, put, text};
+use super::{capped, encode, get, http2, put, text, with_data_limit};
 use crate::limits;
 
 const MIB: usize = 1024 * 1024;
@@ -36,8 +36,7 @@ fn peak_memory(agent: &Agent) -> usize {
 fn an_agent_under_a_data_limit_reserves_little_that_it_does_not_use() {
     // The larger limit needs several arenas, and a larger table of their pages.
     for (limit, max_unused) in [(640 * MIB, 96 * MIB), (8192 * MIB, 160 * MIB)] {
-        let before = format!("ulimit -d {} || exit 1\nexport TOKIO_WORKER_THREADS=4", limit / 1024);
-        let agent = Agent::start(AgentSpec { before, ..capped() });
+        let agent = Agent::start(with_data_limit(limit));
         for kibibytes in [90, 110, 130, 160, 190, 230, 280, 340, 410, 500] {
             let path = format!("/v1/kv/{kibibytes}");
             assert_eq!(agent.client().put(&path, text(kibibytes * 1024)).unwrap().status, 200);
