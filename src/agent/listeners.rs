@@ -3,14 +3,15 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use axum::Extension;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
-use futures::FutureExt as _;
 use http::StatusCode;
+use tokio::time::timeout;
 use tower::Layer as _;
 
 use remora_admin_api::ListenerInfo;
@@ -32,6 +33,9 @@ use super::token_gate::{require_token, require_token_of_checks};
 pub(super) const METRICS: &str = "metrics";
 const ROUTES: Routes =
     Routes(&[remora_admin::ROUTE_RULES, remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
+/// How long the clients of a kept socket wait for the first sync. During an outage, the agent accepts
+/// their registrations after the same time.
+const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The bound HTTP listeners, with their shared settings.
 pub(super) struct Listeners {
@@ -44,6 +48,8 @@ pub(super) struct Listeners {
     /// True if local programs may drain the agent without a token.
     trusts_local_clients: bool,
     requires_token: bool,
+    /// True if a service manager keeps the local sockets while the agent restarts.
+    has_socket_store: bool,
 }
 
 struct BoundListener {
@@ -110,6 +116,7 @@ impl Listeners {
             has_ui: config.ui,
             trusts_local_clients: is_sidecar,
             requires_token: config.require_token,
+            has_socket_store: sockets.is_available(),
         })
     }
 
@@ -185,7 +192,17 @@ impl Listeners {
             };
             let serving =
                 serve(socket, handler, rules, Limits::default(), audit.clone(), context.clone());
-            context.tasks.spawn("http", serving.map(move |()| drop(own)));
+            let is_kept = self.has_socket_store && audience != Audience::Network;
+            let (cluster, shutdown) = (cluster.clone(), context.shutdown.clone());
+            context.tasks.spawn("http", async move {
+                // Clients have queued here during the restart. Before the first sync, many routes
+                // would answer them with an error or an empty result.
+                if is_kept {
+                    shutdown.or(timeout(FIRST_SYNC_TIMEOUT, cluster.until_synced())).await;
+                }
+                serving.await;
+                drop(own);
+            });
         }
         context.readiness_gates.open(Gate::Listening);
     }

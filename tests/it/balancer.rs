@@ -11,6 +11,8 @@ use remora_testkit::{
     Agent, AgentSpec, App, Calls, Client, Nginx, Process, eventually, paths, run, send_signal,
 };
 
+use crate::socket_store::with_service_manager;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Registers an instance without a health check, so that only failed requests can reveal its state.
@@ -96,9 +98,7 @@ fn no_call_is_lost_while_instances_and_the_agent_are_replaced() {
     );
     let dir = tempfile::tempdir().unwrap();
     let pidfile = dir.path().join("pid");
-    let manager = concat!(env!("CARGO_MANIFEST_DIR"), "/it/clients/service_manager.py");
-    let before = format!("exec python3 {manager} {} \"$@\"", pidfile.display());
-    let mut agent = Agent::start(AgentSpec { before, ..spec.with(&yaml) });
+    let mut agent = Agent::start(with_service_manager(spec.with(&yaml), &pidfile));
     let pid = || fs::read_to_string(&pidfile).unwrap();
     let mut old = App::start("old", ip, 8080);
     register(&agent, "web", "old", 8080);

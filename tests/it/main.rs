@@ -87,6 +87,7 @@ mod server_pods;
 mod setup;
 mod shared_build;
 mod sidecar;
+mod socket_store;
 mod stalled_consumers;
 mod status;
 mod terminal;
