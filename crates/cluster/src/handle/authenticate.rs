@@ -10,6 +10,7 @@ use remora_access::{Caller, PasswordHash};
 use remora_http::AuditEntry;
 use remora_identity::KeyRing;
 use remora_model::{AclId, limits};
+use remora_state::State;
 
 use super::{Cluster, Consistency};
 use crate::membership::login::{self, AuthenticatedCaller, Credential};
@@ -103,25 +104,14 @@ impl Cluster {
         if password.len() > limits::PASSWORD || name.len() > limits::ACCOUNT_NAME {
             return Err(LoginError::Wrong);
         }
-        if let Some(logged_in) = self.login_of_token(name, &password) {
+        // Before the first sync, ACLs would seem to be disabled.
+        if name == TOKEN
+            && let Some(logged_in) = login_of_token(&*self.synced().await?, &password)
+        {
             return logged_in;
         }
         let backend = self.backend_slot.backend().ok_or(LoginError::NoLeader)?;
         backend.login(name, password).await
-    }
-
-    /// Accepts the secret of an ACL token as the password of the user name `token`, unless there is
-    /// such a user. etcd's clients can only authenticate with a name and a password.
-    fn login_of_token(&self, name: &str, secret: &str) -> Option<Result<String, LoginError>> {
-        let state = self.snapshot();
-        if name != TOKEN || !state.acl().enabled() || state.accounts().user(name).is_some() {
-            return None;
-        }
-        let Caller::TokenHash(digest) = login::caller_of_secret(secret) else {
-            return Some(Err(LoginError::Wrong));
-        };
-        let held = state.acl().held(&digest, state.stamp());
-        Some(held.map(|_| secret.to_owned()).ok_or(LoginError::Wrong))
     }
 
     /// Logs a program in. Waits until this agent knows the new token, up to a timeout.
@@ -158,4 +148,17 @@ impl Cluster {
     ) -> Result<PasswordHash, LoginError> {
         self.password_hasher.hash(password).await
     }
+}
+
+/// Accepts the secret of an ACL token as the password of the user name `token`, unless there is
+/// such a user. etcd's clients can only authenticate with a name and a password.
+fn login_of_token(state: &State, secret: &str) -> Option<Result<String, LoginError>> {
+    if !state.acl().enabled() || state.accounts().user(TOKEN).is_some() {
+        return None;
+    }
+    let Caller::TokenHash(digest) = login::caller_of_secret(secret) else {
+        return Some(Err(LoginError::Wrong));
+    };
+    let held = state.acl().held(&digest, state.stamp());
+    Some(held.map(|_| secret.to_owned()).ok_or(LoginError::Wrong))
 }

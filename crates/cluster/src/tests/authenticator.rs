@@ -1,4 +1,4 @@
-//! Cached tokens, and the bound on passwords that are verified at once.
+//! Cached tokens, logins, and the bound on passwords that are verified at once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,6 +12,7 @@ use remora_model::{AclId, NodeName, limits};
 use remora_state::{Command, KvCommand};
 
 use super::credentials::clock;
+use super::edge_policies;
 use super::world::{Agent, World};
 use crate::membership::token_cache::TokenCache;
 use crate::peer::messages::auth::TokenInfo;
@@ -171,4 +172,22 @@ async fn logins_beyond_the_hashing_queue_are_rejected() {
     assert_eq!(cluster.login("root", secret(&long)).await, Err(LoginError::Wrong));
     let refused = cluster.hash_password(secret(&long)).await;
     assert!(matches!(refused, Err(LoginError::TooLong { .. })), "{refused:?}");
+}
+
+/// A client of etcd that is told that authentication is disabled continues without a token.
+#[tokio::test(start_paused = true)]
+async fn a_login_with_an_acl_token_waits_for_the_first_sync() {
+    let world = World::new();
+    let server = Agent::start(edge_policies::server(&world)).await;
+    server.synced().await;
+    let put = AclTokenPut::new(AclId(100), Some(SecretId::Open("b0d5-1".into())));
+    server.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
+    let edge = Agent::start(world.edge_with_disk("e1", &[server.addr()])).await;
+    edge.synced().await;
+
+    for agent in [edge, server] {
+        let agent = Agent::start(agent.stop().await).await;
+        let token = agent.cluster.login("token", secret("b0d5-1")).await;
+        assert_eq!(token.as_deref(), Ok("b0d5-1"), "{}", agent.name());
+    }
 }
