@@ -11,11 +11,11 @@ use axum::extract::Request;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tower::Layer as _;
 
 use remora_admin_api::ListenerInfo;
-use remora_cluster::Cluster;
+use remora_cluster::{Cluster, Consistency};
 use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;
 use remora_http::{
@@ -33,9 +33,10 @@ use super::token_gate::{require_token, require_token_of_checks};
 pub(super) const METRICS: &str = "metrics";
 const ROUTES: Routes =
     Routes(&[remora_admin::ROUTE_RULES, remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
-/// How long the clients of a kept socket wait for the first sync. During an outage, the agent accepts
-/// their registrations after the same time.
-const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the clients of a kept socket wait for a new agent to catch up. During an outage, an edge
+/// accepts their registrations after the same time.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The bound HTTP listeners, with their shared settings.
 pub(super) struct Listeners {
@@ -195,10 +196,10 @@ impl Listeners {
             let is_kept = self.has_socket_store && audience != Audience::Network;
             let (cluster, shutdown) = (cluster.clone(), context.shutdown.clone());
             context.tasks.spawn("http", async move {
-                // Clients have queued here during the restart. Before the first sync, many routes
-                // would answer them with an error or an empty result.
+                // Clients have queued here during the restart. Until the agent has caught up, many
+                // routes would answer them with an error or an empty result.
                 if is_kept {
-                    shutdown.or(timeout(FIRST_SYNC_TIMEOUT, cluster.until_synced())).await;
+                    shutdown.or(timeout(CATCH_UP_TIMEOUT, catch_up(&cluster))).await;
                 }
                 serving.await;
                 drop(own);
@@ -206,6 +207,16 @@ impl Listeners {
         }
         context.readiness_gates.open(Gate::Listening);
     }
+}
+
+/// Waits for a leader, and then for all that it has committed. A failed read ends the wait too.
+async fn catch_up(cluster: &Cluster) {
+    cluster.until_synced().await;
+    // A server counts as synced as soon as it has replayed its own log, before it knows a leader.
+    while cluster.cluster_status().leader_addr.is_none() {
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
+    let _ = cluster.read(Consistency::Linearizable).await;
 }
 
 async fn only_metrics(request: Request, next: Next) -> Response {

@@ -22,8 +22,8 @@ fn send(agent: &Agent, method_and_path: &str, body: &str) -> TcpStream {
 }
 
 #[test]
-fn queued_requests_are_answered_after_the_first_sync() {
-    let server = Agent::start(AgentSpec::server("server"));
+fn queued_requests_are_answered_once_the_agent_has_caught_up() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("voters: 1"));
     let peer = server.spec.loopback.peer();
     assert_eq!(server.client().put("/v1/kv/key", "value").unwrap().status, 200);
     let cases = [
@@ -33,24 +33,26 @@ fn queued_requests_are_answered_after_the_first_sync() {
         ("GET /v1/status/peers", "", &peer),
         ("POST /v3/cluster/member/list", "{}", "server"),
     ];
-    for name in ["with-disk", "without-disk"] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut spec = AgentSpec::edge(name, vec![peer.clone()]);
-        if name == "with-disk" {
-            spec = spec.with(&format!("role: edge\ndata_dir: {}/data", dir.path().display()));
-        }
-        let pidfile = dir.path().join("pid");
-        let mut edge = Agent::start(with_service_manager(spec, &pidfile));
+    let dir = tempfile::tempdir().unwrap();
+    let disk = format!("role: edge\ndata_dir: {}/data", dir.path().display());
+    for spec in [
+        AgentSpec::edge("with-disk", vec![peer.clone()]).with(&disk),
+        AgentSpec::edge("without-disk", vec![peer.clone()]),
+        AgentSpec::server("standby").with_cluster("voters: 1").joining(vec![peer.clone()]),
+    ] {
+        let name = spec.name.clone();
+        let pidfile = dir.path().join(&name);
+        let mut agent = Agent::start(with_service_manager(spec, &pidfile));
 
         // The paused manager starts no new process, and leaves the old one a zombie.
-        edge.pause();
+        agent.pause();
         let pid = fs::read_to_string(&pidfile).unwrap();
         send_signal("-TERM", &pid).unwrap();
         wait_until("the agent has exited", || {
             fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("(zombie)")
         });
-        let queued = cases.map(|(request, body, _)| send(&edge, request, body));
-        edge.resume();
+        let queued = cases.map(|(request, body, _)| send(&agent, request, body));
+        agent.resume();
 
         for ((request, _, expected), stream) in cases.iter().zip(queued) {
             let response = io::read_to_string(stream).unwrap();
@@ -58,6 +60,6 @@ fn queued_requests_are_answered_after_the_first_sync() {
             let is_right = head.starts_with("HTTP/1.1 200") && body.contains(expected);
             assert!(is_right, "{name}: {request}: {response}");
         }
-        assert!(edge.stop().success());
+        assert!(agent.stop().success());
     }
 }
