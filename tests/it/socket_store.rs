@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
-use remora_testkit::{Agent, AgentSpec, send_signal, wait_until};
+use remora_testkit::{Agent, AgentSpec, send_signal, wait_for_process_state};
 
 /// Runs the agent below a manager that keeps its sockets, and writes its process id to `pidfile`.
 pub fn with_service_manager(spec: AgentSpec, pidfile: &Path) -> AgentSpec {
@@ -48,9 +48,7 @@ fn queued_requests_are_answered_once_the_agent_has_caught_up() {
         agent.pause();
         let pid = fs::read_to_string(&pidfile).unwrap();
         send_signal("-TERM", &pid).unwrap();
-        wait_until("the agent has exited", || {
-            fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("(zombie)")
-        });
+        wait_for_process_state(&pid, 'Z');
         let queued = cases.map(|(request, body, _)| send(&agent, request, body));
         agent.resume();
 

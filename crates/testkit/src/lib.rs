@@ -32,6 +32,6 @@ pub use cluster::Cluster;
 pub use join_token::{JoinToken, OfflineTokens, tokens};
 pub use load::{Load, Tally};
 pub use loopback::Loopback;
-pub use process::{Process, kill_at_exit, send_signal};
+pub use process::{Process, kill_at_exit, send_signal, wait_for_process_state};
 pub use shell::{fails, run_ok};
 pub use wait::{eventually, wait_until};

@@ -5,12 +5,14 @@
 //! process, and kills its whole group when the pipe closes.
 
 use std::fmt::Display;
+use std::fs;
 use std::ops::{Deref, DerefMut};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 
 use super::client::run;
+use super::wait::wait_until;
 
 /// If the group has a paused member when the test ends, the kernel sends SIGHUP to all members.
 const REAP: &str = "trap '' HUP; read -r _; kill -KILL 0";
@@ -32,6 +34,14 @@ pub fn kill_at_exit(command: &mut Command) -> &mut Command {
 /// Debian has no program of that name.
 pub fn send_signal(signal: &str, pid: impl Display) -> Result<(), String> {
     run("sh", &["-c", &format!("kill {signal} {pid}")]).map(drop)
+}
+
+/// Waits until a process is in a state of proc_pid_stat(5). A reaped one counts as a zombie.
+pub fn wait_for_process_state(pid: &str, expected: char) {
+    wait_until(&format!("{pid} is in state {expected}"), || {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        stat.rsplit_once(") ").map_or("Z", |(_, fields)| fields).starts_with(expected)
+    });
 }
 
 /// A child process that is killed when this is dropped. See also [`kill_at_exit`].
@@ -69,25 +79,13 @@ impl Drop for Process {
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead as _, BufReader};
-    use std::time::Duration;
-    use std::{env, fs, thread};
+    use std::{env, thread};
 
     use super::*;
-    use crate::eventually;
 
     const IS_VICTIM: &str = "REMORA_TEST_VICTIM";
     /// Starts a grandchild that ignores SIGHUP, prints both process ids, and pauses itself.
     const FAMILY: &str = "trap '' HUP; sleep 600 & echo pids $$ $!; kill -STOP $$; wait";
-    const TIMEOUT: Duration = Duration::from_secs(60);
-
-    /// Waits until a process is in a state of proc_pid_stat(5). A reaped one counts as a zombie.
-    fn wait_for_state(pid: &str, expected: char) {
-        eventually(&format!("{pid} is in state {expected}"), TIMEOUT, || {
-            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-            let state = stat.rsplit_once(") ").map_or("Z", |(_, fields)| fields);
-            if state.starts_with(expected) { Ok(()) } else { Err(stat) }
-        });
-    }
 
     #[test]
     fn a_killed_test_leaves_no_descendants() {
@@ -102,11 +100,11 @@ mod tests {
         let mut lines = BufReader::new(victim.stdout.take().unwrap()).lines().map(Result::unwrap);
         let pids = lines.find_map(|line| Some(line.split_once("pids ")?.1.to_owned())).unwrap();
         let (child, grandchild) = pids.split_once(' ').unwrap();
-        wait_for_state(child, 'T');
+        wait_for_process_state(child, 'T');
 
         victim.kill().unwrap();
 
-        wait_for_state(child, 'Z');
-        wait_for_state(grandchild, 'Z');
+        wait_for_process_state(child, 'Z');
+        wait_for_process_state(grandchild, 'Z');
     }
 }
