@@ -3,19 +3,18 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use axum::Extension;
 use axum::extract::Request;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
+use futures::FutureExt as _;
 use http::StatusCode;
-use tokio::time::{sleep, timeout};
 use tower::Layer as _;
 
 use remora_admin_api::ListenerInfo;
-use remora_cluster::{Cluster, Consistency};
+use remora_cluster::Cluster;
 use remora_config::{HttpConfig, HttpListen};
 use remora_etcd::GrpcRouter;
 use remora_http::{
@@ -33,10 +32,6 @@ use super::token_gate::{require_token, require_token_of_checks};
 pub(super) const METRICS: &str = "metrics";
 const ROUTES: Routes =
     Routes(&[remora_admin::ROUTE_RULES, remora_consul::ROUTE_RULES, remora_etcd::ROUTE_RULES]);
-/// How long the clients of a kept socket wait for a new agent to catch up. During an outage, an edge
-/// accepts their registrations after the same time.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The bound HTTP listeners, with their shared settings.
 pub(super) struct Listeners {
@@ -157,6 +152,7 @@ impl Listeners {
         if let Some(tls) = self.tls {
             context.tasks.spawn("http tls", tls.follow(context.clone()));
         }
+        let caught_up = cluster.clone().catch_up_after_start().shared();
         for BoundListener { socket, audience, listener, own } in self.bound {
             let loopback = audience == Audience::Loopback;
             let rules = HostRules {
@@ -194,12 +190,12 @@ impl Listeners {
             let serving =
                 serve(socket, handler, rules, Limits::default(), audit.clone(), context.clone());
             let is_kept = self.has_socket_store && audience != Audience::Network;
-            let (cluster, shutdown) = (cluster.clone(), context.shutdown.clone());
+            let (caught_up, shutdown) = (caught_up.clone(), context.shutdown.clone());
             context.tasks.spawn("http", async move {
                 // Clients have queued here during the restart. Until the agent has caught up, many
                 // routes would answer them with an error or an empty result.
                 if is_kept {
-                    shutdown.or(timeout(CATCH_UP_TIMEOUT, catch_up(&cluster))).await;
+                    shutdown.or(caught_up).await;
                 }
                 serving.await;
                 drop(own);
@@ -207,16 +203,6 @@ impl Listeners {
         }
         context.readiness_gates.open(Gate::Listening);
     }
-}
-
-/// Waits for a leader, and then for all that it has committed. A failed read ends the wait too.
-async fn catch_up(cluster: &Cluster) {
-    cluster.until_synced().await;
-    // A server counts as synced as soon as it has replayed its own log, before it knows a leader.
-    while cluster.cluster_status().leader_addr.is_none() {
-        sleep(LEADER_POLL_INTERVAL).await;
-    }
-    let _ = cluster.read(Consistency::Linearizable).await;
 }
 
 async fn only_metrics(request: Request, next: Next) -> Response {

@@ -41,7 +41,7 @@ use crate::replication::downstream::SourceState;
 use crate::replication::messages::{SERVERS_REPLACED, SOURCE_LOST, SourceStatus};
 
 /// How long after its start an agent that has not synced assumes an outage.
-const FIRST_SYNC_WAIT: Duration = Duration::from_secs(3);
+pub const FIRST_SYNC_WAIT: Duration = Duration::from_secs(3);
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
 const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));
 /// Timeout of one read-index request, which is retried.

@@ -10,9 +10,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::Cluster;
+use super::{Cluster, Consistency};
+use crate::edge::backend::FIRST_SYNC_WAIT;
 use crate::peer::status::RaftRole;
 
+const FIRST_LEADER_INTERVAL: Duration = Duration::from_millis(10);
 const TERM_INTERVAL: Duration = Duration::from_millis(100);
 const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,6 +32,21 @@ impl Cluster {
             // No event announces that an edge is no longer outdated.
             let _ = timeout(LEADER_INTERVAL, next_phase).await;
         }
+    }
+
+    /// Waits for a leader, and then for all that it has committed. During an outage, it gives up
+    /// when an edge starts to accept registrations without its cluster.
+    pub async fn catch_up_after_start(self) {
+        let catch_up = async {
+            self.until_synced().await;
+            // A server counts as synced once it has replayed its own log, before it knows a leader.
+            while self.cluster_status().leader_addr.is_none() {
+                sleep(FIRST_LEADER_INTERVAL).await;
+            }
+            self.read(Consistency::Linearizable).await
+        };
+        // After a failure, each request reports its own error.
+        let _ = timeout(FIRST_SYNC_WAIT, catch_up).await;
     }
 
     /// Returns once this agent has had no leader for `duration`. A loss counts from the first check
