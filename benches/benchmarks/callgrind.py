@@ -6,7 +6,7 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,17 +41,23 @@ def parse_counts(status: str, trace: str) -> Counts:
     return Counts(sum(map(int, threads)), len(calls) - clock_reads, clock_reads)
 
 
+def lower_quartile(values: Iterable[float]) -> float:
+    ordered = sorted(values)
+    return ordered[(len(ordered) - 1) // 4]
+
+
 def cost_of_work(busy: Sequence[Period], idle: Sequence[Period]) -> Counts:
     """Returns what the work of one busy period costs, without all that depends on the time instead.
 
     Callgrind makes the work fifty times as long, so timers weigh fifty times as much. Frequent ones, such as
-    heartbeats, are subtracted at their idle rate. Rare ones only add to some periods, so the cheapest period
-    counts. That leaves out the TLS handshakes of three servers, which cost as much as a thousand puts every 5 s.
+    heartbeats, are subtracted at their idle rate. Rare ones add to up to two thirds of the periods, so the lower
+    quartile counts. That leaves out the TLS handshakes of three servers, which cost as much as a thousand puts every
+    5 s. The minimum would do so too, but it depends on a single period, which may have had unusually large batches.
     """
 
     def cost(field: int) -> float:
-        rate = min(period.counts[field] / period.seconds for period in idle)
-        return min(period.counts[field] - rate * period.seconds for period in busy)
+        rate = lower_quartile(period.counts[field] / period.seconds for period in idle)
+        return lower_quartile(period.counts[field] - rate * period.seconds for period in busy)
 
     return Counts(*map(cost, range(len(Counts._fields))))
 

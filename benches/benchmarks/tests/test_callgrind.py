@@ -32,3 +32,11 @@ class Cost(unittest.TestCase):
         idle = [period(1, 0, handshakes) for handshakes in (0, 1, 1, 0)]
         busy = [period(seconds, 700, handshakes) for seconds, handshakes in [(2, 1), (3, 0), (9, 2), (1, 0)]]
         self.assertEqual(cost_of_work(busy, idle), Counts(700, 7, 0))
+
+    def test_one_unusually_cheap_period_does_not_decide(self):
+        def periods(instructions):
+            return [Period(1, Counts(each, 0, 0)) for each in instructions]
+
+        busy = periods([5710, 710, 650, 5710, 710, 5710])
+        idle = periods([10, 5010, 4, 10, 5010, 10])
+        self.assertEqual(cost_of_work(busy, idle).instructions, 700)
