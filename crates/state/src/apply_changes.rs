@@ -284,14 +284,17 @@ impl State {
 
     /// Puts or removes a key's row, and updates what is derived from it.
     pub(super) fn put_key(&mut self, key: &Key, row: Option<&Arc<KeyRow>>) -> KeyWrite {
-        let old = self.keys.entry(key).cloned();
-        // All versions of a key share its bytes.
-        let key = old.as_ref().map_or_else(|| unshared(key), |old| old.key.clone());
         let revision = row.map_or(self.revision, |row| row.modified);
-        let version = Arc::new(KeyVersion { key, revision, row: row.cloned() });
-        match row {
-            Some(_) => self.keys.insert(version.clone()),
-            None => self.keys.remove(&version.key),
+        let version_after = |old: Option<&Arc<KeyVersion>>| {
+            // All versions of a key share its bytes.
+            let key = old.map_or_else(|| unshared(key), |old| old.key.clone());
+            Arc::new(KeyVersion { key, revision, row: row.cloned() })
+        };
+        let (version, old) = if row.is_some() {
+            self.keys.insert_with(key, version_after)
+        } else {
+            let old = self.keys.remove(key);
+            (version_after(old.as_ref()), old)
         };
         self.index_key(&version.key, old.as_ref().and_then(|old| old.row.as_ref()), row);
         KeyWrite { version, replaced: old }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use remora_model::Revision;
 
-use node::{Entries, Node};
+use node::{Entries, Insertion, Node};
 
 pub use map::TreeMap;
 pub use row_index::{Field, PrimaryKey, RowIndex};
@@ -154,15 +154,27 @@ impl<T: Item> Tree<T> {
     /// Inserts an item, and returns the one that it replaces. `order` compares an item of the tree
     /// with the new one.
     pub fn insert(&mut self, item: T, order: impl Fn(&T, &T) -> Ordering) -> Option<T> {
+        self.insert_with(item.sort_key(), |known| order(known, &item), |_| item.clone()).1
+    }
+
+    /// Like [`Tree::get`] followed by [`Tree::insert`], in one search. `make` gets the item for which
+    /// `order` is `Equal`, and returns the one for its place. Returns the new item and the old one.
+    pub fn insert_with(
+        &mut self,
+        key: Option<&[u8]>,
+        order: impl Fn(&T) -> Ordering,
+        make: impl FnOnce(Option<&T>) -> T,
+    ) -> (T, Option<T>) {
         let Some(root) = &mut self.root else {
-            self.root = Some(Subtree::of(Node::leaf(vec![item])));
-            return None;
+            let item = make(None);
+            self.root = Some(Subtree::of(Node::leaf(vec![item.clone()])));
+            return (item, None);
         };
-        let (replaced, _) = root.insert(item, &order);
+        let Insertion { item, replaced, .. } = root.insert(key, &order, make);
         if let Some(right) = root.split_if_overfull() {
             *root = Subtree::of(Node::branch(vec![root.clone(), right]));
         }
-        replaced
+        (item, replaced)
     }
 
     /// Removes the item for which `order` is `Equal`, and returns it.

@@ -164,6 +164,15 @@ impl<T: Keyed> KeyTable<T> {
         self.0.insert(entry, |known, new| known.key().cmp(new.key()))
     }
 
+    /// See [`Tree::insert_with`].
+    pub fn insert_with(
+        &mut self,
+        key: &[u8],
+        make: impl FnOnce(Option<&T>) -> T,
+    ) -> (T, Option<T>) {
+        self.0.insert_with(Some(key), |entry| entry.key()[..].cmp(key), make)
+    }
+
     pub fn remove(&mut self, key: &[u8]) -> Option<T> {
         self.0.remove(Some(key), |entry| entry.key()[..].cmp(key))
     }

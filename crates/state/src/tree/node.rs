@@ -27,6 +27,14 @@ pub(super) enum Entries<T> {
     },
 }
 
+/// The result of an insertion below a node.
+pub(super) struct Insertion<T> {
+    pub(super) item: T,
+    pub(super) replaced: Option<T>,
+    /// True if the item is now the first below that node.
+    is_first: bool,
+}
+
 /// A node is copied only to be changed, so the copy has room for another entry.
 impl<T: Clone> Clone for Entries<T> {
     fn clone(&self) -> Entries<T> {
@@ -127,28 +135,36 @@ impl<T: Item> Node<T> {
         }
     }
 
-    /// Returns the item that was replaced, and whether the new one is the first of this node.
-    fn insert(&mut self, item: T, order: &impl Fn(&T, &T) -> Ordering) -> (Option<T>, bool) {
-        let after = self.position(item.sort_key(), |known| order(known, &item).is_le());
+    /// See [`Tree::insert_with`](super::Tree::insert_with).
+    fn insert(
+        &mut self,
+        key: Option<&[u8]>,
+        order: &impl Fn(&T) -> Ordering,
+        make: impl FnOnce(Option<&T>) -> T,
+    ) -> Insertion<T> {
+        let after = self.position(key, |known| order(known).is_le());
         let at = after.saturating_sub(1);
         match &mut self.entries {
-            Entries::Leaf(items) if after > 0 && order(&items[at], &item).is_eq() => {
-                (Some(std::mem::replace(&mut items[at], item)), at == 0)
+            Entries::Leaf(items) if after > 0 && order(&items[at]).is_eq() => {
+                let item = make(Some(&items[at]));
+                let replaced = std::mem::replace(&mut items[at], item.clone());
+                Insertion { item, replaced: Some(replaced), is_first: at == 0 }
             }
             Entries::Leaf(items) => {
-                insert_exact(items, after, item);
+                let item = make(None);
+                insert_exact(items, after, item.clone());
                 self.reindex(0, after..after + 1);
-                (None, after == 0)
+                Insertion { item, replaced: None, is_first: after == 0 }
             }
             Entries::Branch { children, .. } => {
-                let (replaced, is_first) = children[at].insert(item, order);
+                let below = children[at].insert(key, order, make);
                 if let Some(right) = children[at].split_if_overfull() {
                     insert_exact(children, at + 1, right);
                     self.reindex(1, at..at + 2);
-                } else if is_first {
+                } else if below.is_first {
                     self.reindex(1, at..at + 1);
                 }
-                (replaced, is_first && at == 0)
+                Insertion { is_first: below.is_first && at == 0, ..below }
             }
         }
     }
@@ -220,20 +236,21 @@ impl<T: Item> Subtree<T> {
     /// Like [`Node::insert`]. May leave this node one entry too wide, for its parent to split.
     pub(super) fn insert(
         &mut self,
-        item: T,
-        order: &impl Fn(&T, &T) -> Ordering,
-    ) -> (Option<T>, bool) {
-        let revision = item.revision();
-        self.bytes += item.bytes();
-        let (replaced, is_first) = self.node_mut().insert(item, order);
+        key: Option<&[u8]>,
+        order: &impl Fn(&T) -> Ordering,
+        make: impl FnOnce(Option<&T>) -> T,
+    ) -> Insertion<T> {
+        let insertion = self.node_mut().insert(key, order, make);
+        let Insertion { item, replaced, .. } = &insertion;
         self.len += usize::from(replaced.is_none());
+        self.bytes += item.bytes();
         self.bytes -= replaced.as_ref().map_or(0, Item::bytes);
-        if revision >= self.newest {
-            self.newest = revision;
+        if item.revision() >= self.newest {
+            self.newest = item.revision();
         } else if replaced.is_some() {
             self.newest = self.node.newest();
         }
-        (replaced, is_first)
+        insertion
     }
 
     pub(super) fn split_if_overfull(&mut self) -> Option<Subtree<T>> {

@@ -44,7 +44,14 @@ fn hint(number: u32) -> Option<&'static [u8]> {
 }
 
 fn put(tree: &mut Tree<Row>, row: Row) -> Option<Row> {
-    tree.insert(row, |known, new| known.0.cmp(&new.0))
+    let mut offered = None;
+    let make = |old: Option<&Row>| {
+        offered = old.copied();
+        row
+    };
+    let (inserted, replaced) = tree.insert_with(row.sort_key(), |known| known.0.cmp(&row.0), make);
+    assert_eq!((inserted, offered), (row, replaced));
+    replaced
 }
 
 /// Checks the summaries and widths below a subtree, and returns its depth.
