@@ -20,6 +20,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from harness.client import Client, batches
 from harness.server import DNS_PORT, Server, request
@@ -37,9 +38,6 @@ IN_FLIGHT = 64
 # Under Callgrind, three servers need nearly an election timeout for a larger batch.
 PUTS_IN_FLIGHT = 32
 WARM_UP_REQUESTS = 16 * IN_FLIGHT
-REQUESTS = 100 * IN_FLIGHT
-# The requests to a cluster are counted in this many periods, some of which fall between the servers' handshakes.
-CLUSTER_PERIODS = 20
 ONE_WORKER = ["env", "TOKIO_WORKER_THREADS=1"]
 # Freed memory returns to the system at once, so that only what is in use counts.
 WITHOUT_FREE_MEMORY = [*ONE_WORKER, "MIMALLOC_PURGE_DELAY=0"]
@@ -52,12 +50,29 @@ EDGE_KEYS = 300
 STARTS = 10
 
 
+class Schedule(NamedTuple):
+    periods: int
+    # In each period.
+    requests: int
+
+
+# Several periods, because a rare timer can double the count of one.
+SINGLE_AGENT = Schedule(5, 100 * IN_FLIGHT)
+# Short periods, so that some fall between the servers' handshakes.
+CLUSTER = Schedule(20, 5 * IN_FLIGHT)
+
+
 def count(
-    run: Run, case: str, callgrind: Callgrind, agents: Sequence[Server], send: Callable[[int], object], periods: int = 1
+    run: Run,
+    case: str,
+    callgrind: Callgrind,
+    agents: Sequence[Server],
+    send: Callable[[int], object],
+    schedule: Schedule = SINGLE_AGENT,
 ) -> Figures:
     """Returns what each request costs all these agents. `send` gets the number of requests to make."""
     send(WARM_UP_REQUESTS)
-    requests = REQUESTS // periods
+    periods, requests = schedule
     with callgrind.profile(agents, Path(ROOT, "target/profiles", run.contender.name, case)):
         busy = callgrind.count(agents, partial(send, requests), periods)
     seconds = min(period.seconds for period in busy)
@@ -118,7 +133,7 @@ def count_keys(case: str, build: kv.Builder, in_flight: int, run: Run) -> Figure
             # Not later, because a server that writes its profile may pause long enough for an election.
             require(run.is_leader(leader), "the leader has changed during the run")
 
-        return count(run, case, callgrind, servers, send, CLUSTER_PERIODS)
+        return count(run, case, callgrind, servers, send, CLUSTER)
 
 
 def start_catalog(run: Run, callgrind: Callgrind) -> Server:
