@@ -185,3 +185,14 @@ fn a_compaction_frees_replaced_and_deleted_values() {
     store.apply(ClusterTime(0), Command::Compact(store.state.revision()));
     assert_eq!((in_memory(), store.state.key_count()), (39, 39));
 }
+
+#[test]
+fn an_overwrite_shares_the_bytes_of_the_stored_key() {
+    let mut store = TestStore::founded();
+    let [first, second] = ["first", "second"].map(|value| {
+        store.apply(ClusterTime(0), Command::Put(put("key", value)));
+        store.state.keys.entry(b"key").unwrap().clone()
+    });
+    assert_eq!(second.revision, first.revision + 1);
+    assert_eq!(second.key.as_ptr(), first.key.as_ptr());
+}
