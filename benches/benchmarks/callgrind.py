@@ -50,9 +50,9 @@ def cost_of_work(busy: Sequence[Period], idle: Sequence[Period]) -> Counts:
     """Returns what the work of one busy period costs, without all that depends on the time instead.
 
     Callgrind makes the work fifty times as long, so timers weigh fifty times as much. Frequent ones, such as
-    heartbeats, are subtracted at their idle rate. Rare ones add to up to two thirds of the periods, so the lower
-    quartile counts. That leaves out the TLS handshakes of three servers, which cost as much as a thousand puts every
-    5 s. The minimum would do so too, but it depends on a single period, which may have had unusually large batches.
+    heartbeats, are subtracted at their idle rate. Rare ones only add to some periods, so the lower quartile
+    counts. That leaves out the TLS handshakes of three servers, which cost as much as a thousand puts every 5 s.
+    The minimum would do so too, but it depends on a single period, which may have had unusually large batches.
     """
 
     def cost(field: int) -> float:

@@ -158,7 +158,8 @@ impl<T: Item> Tree<T> {
     }
 
     /// Like [`Tree::get`] followed by [`Tree::insert`], in one search. `make` gets the item for which
-    /// `order` is `Equal`, and returns the one for its place. Returns the new item and the old one.
+    /// `order` is `Equal`, and must return one that is `Equal` too and has `key` as its sort key.
+    /// Returns the new item and the old one.
     pub fn insert_with(
         &mut self,
         key: Option<&[u8]>,

@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
 
 use super::client::run;
-use super::wait::wait_until;
+use super::wait::{DEADLINE, eventually};
 
 /// If the group has a paused member when the test ends, the kernel sends SIGHUP to all members.
 const REAP: &str = "trap '' HUP; read -r _; kill -KILL 0";
@@ -38,9 +38,10 @@ pub fn send_signal(signal: &str, pid: impl Display) -> Result<(), String> {
 
 /// Waits until a process is in a state of proc_pid_stat(5). A reaped one counts as a zombie.
 pub fn wait_for_process_state(pid: &str, expected: char) {
-    wait_until(&format!("{pid} is in state {expected}"), || {
+    eventually(&format!("{pid} is in state {expected}"), DEADLINE, || {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        stat.rsplit_once(") ").map_or("Z", |(_, fields)| fields).starts_with(expected)
+        let state = stat.rsplit_once(") ").map_or("Z", |(_, fields)| fields);
+        if state.starts_with(expected) { Ok(()) } else { Err(stat) }
     });
 }
 

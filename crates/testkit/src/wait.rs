@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 const STEP: Duration = Duration::from_millis(20);
 /// Far longer than anything takes, also on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Retries `check` until it returns a value. Panics with its last error after `deadline`.
 pub fn eventually<T>(

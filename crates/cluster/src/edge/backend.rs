@@ -40,7 +40,7 @@ use crate::peer::survey::{OpenSurveys, SurveyAnswer};
 use crate::replication::downstream::SourceState;
 use crate::replication::messages::{SERVERS_REPLACED, SOURCE_LOST, SourceStatus};
 
-/// How long after its start an agent that has not synced assumes an outage.
+/// How long after its start an agent that has not caught up with a leader assumes an outage.
 pub const FIRST_SYNC_WAIT: Duration = Duration::from_secs(3);
 /// Timeout of a proposal: the upstream waits for a leader, and then for the log.
 const PROPOSE_TIMEOUT: Duration = limits::LEADER_TIMEOUT.saturating_add(Duration::from_secs(6));

@@ -14,7 +14,7 @@ use super::{Cluster, Consistency};
 use crate::edge::backend::FIRST_SYNC_WAIT;
 use crate::peer::status::RaftRole;
 
-const FIRST_LEADER_INTERVAL: Duration = Duration::from_millis(10);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 const TERM_INTERVAL: Duration = Duration::from_millis(100);
 const LEADER_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -34,14 +34,14 @@ impl Cluster {
         }
     }
 
-    /// Waits for a leader, and then for all that it has committed. During an outage, it gives up
-    /// when an edge starts to accept registrations without its cluster.
+    /// Waits for a leader, and then for all that it has committed. Gives up after
+    /// `FIRST_SYNC_WAIT`, by which time an edge accepts registrations without its cluster.
     pub async fn catch_up_after_start(self) {
         let catch_up = async {
             self.until_synced().await;
             // A server counts as synced once it has replayed its own log, before it knows a leader.
             while self.cluster_status().leader_addr.is_none() {
-                sleep(FIRST_LEADER_INTERVAL).await;
+                sleep(CATCH_UP_INTERVAL).await;
             }
             self.read(Consistency::Linearizable).await
         };
