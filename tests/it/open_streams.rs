@@ -149,6 +149,15 @@ fn read_bytes(connection: &mut TcpStream, len: usize) -> Vec<u8> {
     bytes
 }
 
+/// Returns the head of a response, in lower case.
+fn read_head(connection: &mut TcpStream) -> String {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(read_bytes(connection, 1)[0].to_ascii_lowercase().into());
+    }
+    head
+}
+
 fn wait_for_grpc_response(connection: &mut TcpStream, name: &str) {
     let mut kind = HEADERS;
     while kind != DATA {
@@ -215,6 +224,10 @@ impl Connections {
 
 fn stop(agent: &mut Agent) {
     assert!(agent.stop().success(), "{}", agent.log());
+    assert_stopped_in_time(agent);
+}
+
+fn assert_stopped_in_time(agent: &Agent) {
     let log = agent.log();
     assert!(!log.contains("were aborted") && !log.contains("did not stop"), "{log}");
 }
@@ -252,6 +265,68 @@ fn no_forwarded_request_delays_the_stop_of_either_end() {
             connections.assert_streams_fail();
         } else {
             stop(&mut agents.server);
+        }
+    }
+}
+
+/// Sends requests that arrive together with the signal to stop, and returns their status lines.
+fn send_during_stop(agent: &mut Agent, requests: &[Vec<u8>]) -> Vec<String> {
+    let mut connections = Vec::from_iter(requests.iter().map(|_| {
+        let probe = head("HEAD /livez", "", "");
+        let mut connection = send(&agent.spec.loopback.http(), probe.as_bytes());
+        read_head(&mut connection);
+        connection
+    }));
+    agent.pause();
+    agent.signal("-TERM");
+    for (connection, request) in connections.iter_mut().zip(requests) {
+        connection.write_all(request).unwrap();
+    }
+    agent.resume();
+    assert!(agent.ended().success(), "{}", agent.log());
+    assert_stopped_in_time(agent);
+    connections.iter_mut().map(|it| read_head(it).lines().next().unwrap().to_owned()).collect()
+}
+
+fn short_requests(token: &str) -> Vec<Vec<u8>> {
+    vec![
+        get("/v1/kv/?keys", token),
+        get("/v1/kv/?keys&stale", token),
+        get("/v1/session/list", token),
+        get("/v1/health/service/web", token),
+        head("PUT /v1/kv/k", token, "Content-Length: 0\r\n").into_bytes(),
+        head("DELETE /v1/kv/gone", token, "").into_bytes(),
+        post("/v3/kv/range", token, r#"{"key":"aw=="}"#),
+        post("/v3/kv/put", token, r#"{"key":"aw=="}"#),
+        post("/v3/kv/txn", token, "{}"),
+        post("/v3/lease/grant", token, r#"{"TTL":600}"#),
+    ]
+}
+
+#[test]
+fn a_stopping_agent_answers_the_last_request_of_each_connection() {
+    let mut agents = RestrictedCluster::start_with(|it| it);
+    assert_eq!(agents.manager().put("/v1/kv/k", "").unwrap().status, 200);
+    let requests = short_requests(&agents.manager);
+    for agent in [&mut agents.edge, &mut agents.server] {
+        let statuses = send_during_stop(agent, &requests);
+        assert_eq!(statuses, vec!["http/1.1 200 ok"; requests.len()], "{}", agent.spec.name);
+    }
+}
+
+#[test]
+fn an_outage_does_not_make_a_stopping_edge_abort_its_last_request() {
+    let outages: [fn(&mut Agent); 2] = [Agent::kill, |server| server.pause()];
+    for outage in outages {
+        for has_forwarded in [false, true] {
+            let mut agents = RestrictedCluster::start_with(|it| it);
+            if has_forwarded {
+                let client = agents.edge.client().with_token(&agents.manager);
+                assert_eq!(client.get("/v1/kv/k").unwrap().status, 404);
+            }
+            outage(&mut agents.server);
+            let statuses = send_during_stop(&mut agents.edge, &[get("/v1/kv/k", &agents.manager)]);
+            assert_eq!(statuses, ["http/1.1 500 internal server error"]);
         }
     }
 }
@@ -303,10 +378,7 @@ fn a_download_at_an_edge_outlasts_its_server() {
     ];
     let downloads = downloads.map(|request| {
         let mut connection = send(&agents.edge.spec.loopback.http(), &request);
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            head.push(read_bytes(&mut connection, 1)[0].to_ascii_lowercase().into());
-        }
+        let head = read_head(&mut connection);
         let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         (len.expect(&head).parse().unwrap(), connection)
     });

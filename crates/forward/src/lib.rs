@@ -48,6 +48,9 @@ pub const NEEDS_TOKEN: &str =
 const READ_ATTEMPTS: usize = 3;
 /// How long a stale read waits for a server. Switching to another server takes less.
 const STALE_READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stopping agent still forwards short requests, because its listeners answer one more on
+/// each connection. During an outage, this delays the next process, for which local apps wait.
+const LAST_REQUESTS: Duration = Duration::from_secs(1);
 /// Hop-by-hop headers, which HTTP/2 does not have.
 const HOP_BY_HOP: [HeaderName; 5] =
     [CONNECTION, EXPECT, TRANSFER_ENCODING, UPGRADE, HeaderName::from_static("keep-alive")];
@@ -92,7 +95,8 @@ pub struct Forwarder {
 
 impl Forwarder {
     pub fn new(cluster: &Cluster, context: &TaskContext) -> Forwarder {
-        let short = Arc::new(Tunnel::new(cluster.clone(), context.clone(), Lifetime::Short));
+        let delayed = context.delayed_by(LAST_REQUESTS);
+        let short = Arc::new(Tunnel::new(cluster.clone(), delayed, Lifetime::Short));
         let long = Arc::new(Tunnel::new(cluster.clone(), context.clone(), Lifetime::Long));
         Forwarder { cluster: cluster.clone(), short, long }
     }

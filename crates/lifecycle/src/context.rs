@@ -1,5 +1,7 @@
 //! The context of long-running components: tasks, shutdown, readiness, status board.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 
 use super::{ReadinessGates, Shutdown, StatusBoard, Tasks};
@@ -34,5 +36,18 @@ impl TaskContext {
     /// Returns the context of tasks that can be shut down before those of this one.
     pub fn child(&self) -> TaskContext {
         TaskContext { shutdown: self.shutdown.child(), tasks: Tasks::default(), ..self.clone() }
+    }
+
+    /// Returns a context whose shutdown begins `delay` after that of this one. Waiting for the
+    /// tasks of this context does not include those of the new one.
+    pub fn delayed_by(&self, delay: Duration) -> TaskContext {
+        let delayed = TaskContext { shutdown: Shutdown::default(), ..self.child() };
+        let (first, second) = (self.shutdown.clone(), delayed.shutdown.clone());
+        delayed.tasks.spawn("delayed shutdown", async move {
+            first.begun().await;
+            tokio::time::sleep(delay).await;
+            second.begin();
+        });
+        delayed
     }
 }
