@@ -81,8 +81,9 @@ SCENARIOS: dict[str, Scenario] = {
 # They change the node or the whole cluster.
 LOCAL_ONLY = ("kubeadm", "store", "kubelet", "labelled", "old-sidecars", "upgrade", "hosts")
 # Each gets a cluster of its own, with so many members of etcd. `labelled` denies the JWTs of all other scenarios'
-# sidecars, `kubelet` makes their pods unready, and `store` stops the API server.
-ALONE = {"labelled": 1, "kubelet": 1, "store": 3}
+# sidecars, `kubelet` makes their pods unready, and `store` stops the API server. The earlier chart in `upgrade` warns
+# about their pods' newer annotations.
+ALONE = {"labelled": 1, "kubelet": 1, "store": 3, "upgrade": 1}
 QUICK: dict[str, Scenario] = {
     "inject": injection.inject,
     "parity": parity.sample,
