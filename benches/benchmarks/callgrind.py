@@ -6,7 +6,7 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +15,8 @@ from harness.server import Server
 from harness.tools import need
 from harness.usage import process_tree
 from harness.wait import Failure
+
+from benchmarks.figures import percentile
 
 
 class Counts(NamedTuple):
@@ -41,11 +43,6 @@ def parse_counts(status: str, trace: str) -> Counts:
     return Counts(sum(map(int, threads)), len(calls) - clock_reads, clock_reads)
 
 
-def lower_quartile(values: Iterable[float]) -> float:
-    ordered = sorted(values)
-    return ordered[(len(ordered) - 1) // 4]
-
-
 def cost_of_work(busy: Sequence[Period], idle: Sequence[Period]) -> Counts:
     """Returns what the work of one busy period costs, without all that depends on the time instead.
 
@@ -56,8 +53,8 @@ def cost_of_work(busy: Sequence[Period], idle: Sequence[Period]) -> Counts:
     """
 
     def cost(field: int) -> float:
-        rate = lower_quartile(period.counts[field] / period.seconds for period in idle)
-        return lower_quartile(period.counts[field] - rate * period.seconds for period in busy)
+        rate = percentile((period.counts[field] / period.seconds for period in idle), 0.25)
+        return percentile((period.counts[field] - rate * period.seconds for period in busy), 0.25)
 
     return Counts(*map(cost, range(len(Counts._fields))))
 
