@@ -19,7 +19,7 @@ const EARLY: Duration = Duration::from_millis(400);
 const RECONNECT: Duration = Duration::from_secs(3);
 
 /// Runs a scenario on a cluster of voters and an edge. The scenario receives the leader.
-fn run(voters: u8, delays: Delays, scenario: fn(&mut World, usize) -> Result<(), String>) {
+pub fn run(voters: u8, delays: Delays, scenario: fn(&mut World, usize) -> Result<(), String>) {
     let run = move || {
         let mut world = World::with_voters(7, voters);
         world.set_delays(delays);
@@ -39,7 +39,7 @@ fn stop_clients(world: &mut World) -> Result<(), String> {
 }
 
 /// Returns the highest term of any running host.
-fn term(world: &World) -> u64 {
+pub fn term(world: &World) -> u64 {
     let statuses = world.hosts.iter().filter_map(|host| host.cluster_status());
     statuses.map(|cluster_status| cluster_status.term).max().unwrap()
 }

@@ -31,6 +31,7 @@ mod run;
 mod slow;
 mod tasks;
 mod trace;
+mod transfers;
 mod ttl_object;
 mod voter_change;
 mod watchdog;

@@ -12,13 +12,14 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
-use remora_cluster::{AdminRequest, ClusterHealth};
+use remora_cluster::ClusterHealth;
 
 use super::drills::{add_edge_with_policies, add_relay_and_edges, settle};
 use super::faults::{self, Fault};
 use super::liveness::observe;
 use super::net::{Block, Link};
 use super::run::World;
+use super::transfers::transfer;
 
 /// The cells whose name contains this text are played instead of the sample.
 const FILTER: &str = "REMORA_MATRIX";
@@ -123,14 +124,6 @@ fn from_edges_and_the_relay() -> Vec<Cell> {
     }
     cells.retain(|cell| cell.has_path(EDGES[0]));
     cells
-}
-
-fn transfer(world: &mut World, from: usize, to: usize) -> Result<(), String> {
-    let id = world.hosts[to].cluster_status().ok_or("a server does not run")?.id;
-    let transferred = world.perform_on(from, "the transfer", |cluster| async move {
-        cluster.admin_request(AdminRequest::TransferLeader(Some(id))).await
-    })?;
-    transferred.map(drop).map_err(|error| error.to_string())
 }
 
 fn set_up(world: &mut World, cell: &Cell) -> Result<(), String> {

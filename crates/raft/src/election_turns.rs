@@ -20,6 +20,8 @@ const MARGIN: Duration = Duration::from_millis(10);
 const TURN: Duration = Duration::from_millis(50);
 /// Number of rounds. Each voter has one turn per round, and turns double in length with each round.
 const ROUNDS: u32 = 7;
+/// How often the last contact with the leader is read. See [`wait_for_contact`].
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts this server's elections until Raft stops.
 pub(super) async fn run_elections(core: Core, lease: LeaderLease, memory: Arc<MemoryGuard>) {
@@ -37,9 +39,8 @@ async fn elect_after_silence(core: &Core, memory: &MemoryGuard, lease: Duration)
     let (mut silent_since, mut round) = (Instant::now(), 0);
     loop {
         let (place, voters) = place(core);
-        sleep_until(silent_since + lease + election_delay(TURN, place, voters, round)).await;
-        let heard = leader_contact(core).filter(|heard| *heard > silent_since);
-        if let Some(heard) = heard {
+        let turn = silent_since + lease + election_delay(TURN, place, voters, round);
+        if let Some(heard) = wait_for_contact(core, silent_since, turn).await {
             (silent_since, round) = (heard, 0);
         } else if round < ROUNDS {
             // Starts with a pre-vote. Voters reject it while they hear a leader.
@@ -49,6 +50,22 @@ async fn elect_after_silence(core: &Core, memory: &MemoryGuard, lease: Duration)
             round += 1;
         } else {
             (silent_since, round) = (Instant::now(), 0);
+        }
+    }
+}
+
+/// Returns the time of a contact with the leader after `since`, or `None` at `deadline`.
+///
+/// openraft forgets the last contact whenever this server's vote changes, as it does in a leadership
+/// transfer. A server that looked only at the deadline could therefore miss a whole lease of
+/// heartbeats, and campaign against the transferee. Polling bounds that error by `POLL_INTERVAL`,
+/// whereas a subscription to the metrics would wake this task for every append.
+async fn wait_for_contact(core: &Core, since: Instant, deadline: Instant) -> Option<Instant> {
+    loop {
+        sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
+        let heard = leader_contact(core).filter(|heard| *heard > since);
+        if heard.is_some() || Instant::now() >= deadline {
+            return heard;
         }
     }
 }
