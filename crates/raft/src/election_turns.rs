@@ -58,8 +58,9 @@ async fn elect_after_silence(core: &Core, memory: &MemoryGuard, lease: Duration)
 ///
 /// openraft forgets the last contact whenever this server's vote changes, as it does in a leadership
 /// transfer. A server that looked only at the deadline could therefore miss a whole lease of
-/// heartbeats, and campaign against the transferee. Polling bounds that error by `POLL_INTERVAL`,
-/// whereas a subscription to the metrics would wake this task for every append.
+/// heartbeats, and campaign against the transferee. With polling, it misses only those of the last
+/// `POLL_INTERVAL`, so the transferee has nearly a whole lease to win before the regular turns
+/// begin. A subscription to the metrics would miss none, but wake this task for every append.
 async fn wait_for_contact(core: &Core, since: Instant, deadline: Instant) -> Option<Instant> {
     loop {
         sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;

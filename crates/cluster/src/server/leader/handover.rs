@@ -7,9 +7,10 @@
 //! their clients' requests to it. Such a leader hands over to another voter, with the leadership
 //! transfer of the Raft dissertation, section 3.10 (<https://github.com/ongardie/dissertation>).
 //!
-//! Unlike in the dissertation, openraft cannot abort a transfer. The old leader stays silent until
-//! some server wins an election, so each failed transfer is a short outage. A write that finds no
-//! leader meanwhile is retried, as in any election.
+//! Unlike in the dissertation, a transfer is never aborted: openraft does that only with its own
+//! election timer, which Remora disables. The old leader stays silent until some server wins an
+//! election, so each failed transfer is a short outage. A write that finds no leader meanwhile is
+//! retried, as in any election.
 //!
 //! Two servers are *partners* if each can open a new connection to the other. Raft needs only the
 //! direction from the leader, but forwarded requests need the other one. A connection that is
