@@ -47,14 +47,15 @@ def cost_of_work(busy: Sequence[Period], idle: Sequence[Period]) -> Counts:
     """Returns what the work of one busy period costs, without all that depends on the time instead.
 
     Callgrind makes the work fifty times as long, so timers weigh fifty times as much. Frequent ones, such as
-    heartbeats, are subtracted at their idle rate. Rare ones only add to some periods, so the lower quartile
+    heartbeats, are subtracted at their idle rate. Rare ones only add to some periods, so the lowest decile
     counts. That leaves out the TLS handshakes of three servers, which cost as much as a thousand puts every 5 s.
-    The minimum would do so too, but it depends on a single period, which may have had unusually large batches.
+    A higher percentile would not: on a slow machine, rare timers fall into three periods of four. The minimum
+    would depend on a single period, which may have had unusually large batches.
     """
 
     def cost(field: int) -> float:
-        rate = percentile((period.counts[field] / period.seconds for period in idle), 0.25)
-        return percentile((period.counts[field] - rate * period.seconds for period in busy), 0.25)
+        rate = percentile((period.counts[field] / period.seconds for period in idle), 0.1)
+        return percentile((period.counts[field] - rate * period.seconds for period in busy), 0.1)
 
     return Counts(*map(cost, range(len(Counts._fields))))
 

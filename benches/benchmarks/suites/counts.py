@@ -58,8 +58,8 @@ class Schedule(NamedTuple):
 
 # Several periods, because a rare timer can double the count of one.
 SINGLE_AGENT = Schedule(5, 100 * IN_FLIGHT)
-# Short periods, so that some fall between the servers' handshakes.
-CLUSTER = Schedule(20, 5 * IN_FLIGHT)
+# Many short periods, so that several fall between the servers' handshakes.
+CLUSTER = Schedule(40, 5 * IN_FLIGHT)
 
 
 def count(

@@ -24,6 +24,10 @@ class Parsing(unittest.TestCase):
             parse_counts("instrumentation: off\n", TRACE)
 
 
+def periods(instructions):
+    return [Period(1, Counts(each, 0, 0)) for each in instructions]
+
+
 class Cost(unittest.TestCase):
     def test_frequent_and_rare_timers_do_not_count(self):
         def period(seconds, work, handshakes):
@@ -33,10 +37,14 @@ class Cost(unittest.TestCase):
         busy = [period(seconds, 700, handshakes) for seconds, handshakes in [(2, 1), (3, 0), (9, 2), (1, 0)]]
         self.assertEqual(cost_of_work(busy, idle), Counts(700, 7, 0))
 
-    def test_one_unusually_cheap_period_does_not_decide(self):
-        def periods(instructions):
-            return [Period(1, Counts(each, 0, 0)) for each in instructions]
-
-        busy = periods([5710, 710, 650, 5710, 710, 5710])
-        idle = periods([10, 5010, 4, 10, 5010, 10])
+    def test_a_few_unusually_cheap_periods_do_not_decide(self):
+        busy = periods([650] * 3 + [710] * 37)
+        idle = periods([4] * 3 + [10] * 37)
         self.assertEqual(cost_of_work(busy, idle).instructions, 700)
+
+    def test_rare_timers_may_fall_into_most_periods(self):
+        for quiet_busy, quiet_idle in [(4, 40), (40, 4)]:
+            with self.subTest(quiet_busy=quiet_busy, quiet_idle=quiet_idle):
+                busy = periods([5710] * (40 - quiet_busy) + [710] * quiet_busy)
+                idle = periods([5010] * (40 - quiet_idle) + [10] * quiet_idle)
+                self.assertEqual(cost_of_work(busy, idle).instructions, 700)
