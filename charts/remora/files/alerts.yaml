@@ -236,6 +236,7 @@ groups:
           summary: "The last backup of {{ $labels.instance }}'s cluster is {{ $value | humanizeDuration }} old"
           description: >-
             The job that saves backups has stopped or fails: read its log. This rule expects one backup a day.
+            An age of decades means that the agents' CA was rotated after the last backup.
           runbook: docs/reference/backups.md
       - alert: RemoraFileFails
         expr: increase(remora_files_failures_total[10m]) > 0

@@ -416,6 +416,17 @@ impl Acl {
         self.rules_of(policies).allows_range(range, Level::Read)
     }
 
+    /// Returns whether ACLs are enabled, and deny what no rule allows.
+    pub fn denies_by_default(&self) -> bool {
+        self.enabled() && self.switch().default == DefaultPolicy::Deny
+    }
+
+    /// Returns whether a rule of these policies allows to register the service. The default policy
+    /// does not count.
+    pub fn policies_register(&self, policies: &[AclId], service: &str) -> bool {
+        self.rules_of(policies).allows(Resource::Service, service.as_bytes(), Level::Write)
+    }
+
     /// Returns the rules of these policies alone.
     pub(super) fn rules_of(&self, policies: &[AclId]) -> EffectiveRules {
         let rules = policies.iter().filter_map(|id| self.rules.get(id)).cloned().collect();

@@ -14,17 +14,21 @@ pub struct JoinTokenRequest {
     /// Such as `24h`. None: the default of the role.
     pub ttl: Option<String>,
     pub uses: Option<u64>,
-    /// Names of ACL policies. Edges and relays that join with the token hold only keys that the
-    /// policies let them read. None: all keys.
+    /// Names of ACL policies. Edges and relays that join with the token hold only what the
+    /// policies let them read, and register only what they let them write. None: everything.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub policies: Option<Vec<String>>,
     /// The only services that edges which join with the token may register. None: any.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<String>>,
+    /// Confirms an edge or relay token without policies, which is refused otherwise if ACLs deny by
+    /// default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_rights: bool,
     /// For people; it need not be unique. Ignored below `Feature::NamedTokens`, as is `server`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The name of a server that counts as having joined with the token, if it is a member.
+    /// The only server that the token admits. If that is a member, it counts as having joined with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
 }
@@ -62,13 +66,16 @@ pub struct JoinTokenSummary {
     pub uses_left: Option<u64>,
     /// Created offline, before the cluster was bootstrapped.
     pub offline: bool,
-    /// True if the cluster was bootstrapped with this token.
+    /// True for the server token of `remora join-token --offline` that bootstrapped the cluster.
     pub founding: bool,
     /// Ids or names of its policies.
     #[serde(default)]
     pub policies: Vec<String>,
     /// The only services that its edges may register. None: any.
     pub services: Option<ServiceNames>,
+    /// True if its agents register only services that its policies let them write.
+    #[serde(default)]
+    pub registers_by_policy: bool,
     /// The names of the agents that last joined with it, in lower case.
     #[serde(default)]
     pub members: Vec<String>,

@@ -37,6 +37,12 @@ pub struct AgentStatus {
     /// Seconds since the cluster's last backup was saved. Only servers know it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_age_s: Option<u64>,
+    /// True if the agents' CA was rotated after the last backup, which then has no age.
+    pub backup_outdated: bool,
+    /// On a server whose ACLs deny by default: the ids of the join tokens that admit several servers,
+    /// or agents that may read or register anything.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unlimited_join_tokens: Vec<String>,
     /// 32 hexadecimal digits.
     pub cluster_id: String,
     /// Changes with a restore or a forced recovery, which can undo acknowledged writes.

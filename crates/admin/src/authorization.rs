@@ -22,6 +22,9 @@ use super::{AdminParts, AdminState, reject_forwarded};
 enum Right {
     /// A management token.
     Operator,
+    /// A management token that is still valid at the leader. The command of such a request names no
+    /// caller, and a server that lags may not know of a revocation yet.
+    ChangeCluster,
     /// A management token, or `read` on a resource without names.
     List(Resource),
     /// A management token, or `backup = "read"`.
@@ -43,7 +46,10 @@ impl Right {
             }
             "snapshot" if method == Method::GET => Right::Backup,
             "snapshot/saved" => Right::Backup,
-            _ => Right::Operator,
+            // The commands of an upload name their caller, and are judged when they are applied.
+            "snapshot" | "snapshot/keys" | "import/etcd" => Right::Operator,
+            _ if method == Method::GET => Right::Operator,
+            _ => Right::ChangeCluster,
         })
     }
 
@@ -62,7 +68,9 @@ impl Right {
                 RequiredPermission::Rule(resource, "", Level::Read)
             }
             Right::Backup => RequiredPermission::Backup,
-            Right::Drain | Right::List(_) | Right::Operator => RequiredPermission::Root,
+            Right::Drain | Right::List(_) | Right::Operator | Right::ChangeCluster => {
+                RequiredPermission::Root
+            }
         })
     }
 }
@@ -121,8 +129,13 @@ async fn authorize(
     };
     let requester = cluster.authenticate(&credential).await?;
     // Authentication may have waited for a newer state, which has the token.
-    // A server's view of its own node suits every right: it has all ACLs and users, and is chosen
-    // only while it is newer than the server's state, which may still have a revoked token.
-    right.check(&cluster.own_node_snapshot(), &requester.caller, cluster.name().as_str())?;
+    right.check(&cluster.snapshot(), &requester.caller, cluster.name().as_str())?;
+    if right == Right::ChangeCluster {
+        right.check(
+            &*cluster.read_for_change().await?,
+            &requester.caller,
+            cluster.name().as_str(),
+        )?;
+    }
     Ok(requester)
 }

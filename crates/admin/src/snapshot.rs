@@ -16,7 +16,7 @@ use axum::body::Body;
 use axum::extract::Query;
 use axum::response::Response;
 use http::header::CONTENT_LENGTH;
-use http::{HeaderValue, Request, StatusCode};
+use http::{HeaderValue, Request, StatusCode, Uri};
 use serde::Deserialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -85,10 +85,9 @@ pub async fn restore(
     request: Request<Body>,
 ) -> Result<Response> {
     let _permit = admit(&parts, limiter)?;
-    let mut query = request.uri().query().unwrap_or_default().split('&');
-    let allow_open = query.any(|pair| matches!(pair, "allow_open" | "allow_open=true"));
+    let options = restore_options(request.uri());
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
-    match parts.cluster.restore(&requester, RestoreOptions { allow_open }, pieces).await {
+    match parts.cluster.restore(&requester, options, pieces).await {
         Ok(Ok(Restored { revision, keys })) => Ok(json(&RestoreResponse { revision, keys })),
         Ok(Err(error)) => Err(ApiError::Other(status_of(&error), error.to_string())),
         Err(UploadError::Body(error @ BodyError::Slow(_))) => {
@@ -96,6 +95,14 @@ pub async fn restore(
         }
         Err(error) => Err(ApiError::Request(error.to_string())),
     }
+}
+
+fn restore_options(uri: &Uri) -> RestoreOptions {
+    let is_set = |name: &str| {
+        let mut pairs = uri.query().unwrap_or_default().split('&');
+        pairs.any(|pair| matches!(pair.strip_prefix(name), Some("" | "=" | "=true")))
+    };
+    RestoreOptions { with_access: is_set("with_access"), allow_open: is_set("allow_open") }
 }
 
 fn status_of(error: &RestoreError) -> StatusCode {

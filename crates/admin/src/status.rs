@@ -52,6 +52,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
     });
     let expiry = cluster.certificate_expiry().map(humantime::format_rfc3339_seconds);
     let gates = &parts.context.readiness_gates;
+    let backup_outdated = state.last_backup() == Some(remora_state::rotation::OUTDATED_BACKUP);
     AgentStatus {
         node: node.to_owned(),
         id: status.id.0,
@@ -68,7 +69,9 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
             && status.role == Role::Server
             && state.identity().root.is_some()
             && !cluster.has_backup_key,
-        backup_age_s: storage::backup_age_s(cluster).filter(|_| may_read_agent),
+        backup_age_s: storage::backup_age_s(cluster).filter(|_| may_read_agent && !backup_outdated),
+        backup_outdated: may_read_agent && backup_outdated,
+        unlimited_join_tokens: if may_read_acls { unlimited_tokens(&state) } else { Vec::new() },
         cluster_id: format!("{:032x}", state.identity().cluster),
         history_id: format!("{:016x}", state.identity().lineage),
         imported_source: state.imported_source(),
@@ -99,6 +102,14 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         members: members.collect(),
         board: may_read_agent.then(|| status_board_for(parts, &state, caller)),
     }
+}
+
+/// Without ACLs that deny, every client has all rights anyway.
+fn unlimited_tokens(state: &remora_state::State) -> Vec<String> {
+    if !state.acl().denies_by_default() {
+        return Vec::new();
+    }
+    state.unlimited_tokens().map(|row| row.def.id.to_string()).collect()
 }
 
 fn links(state: &remora_state::State) -> Vec<LinkStatus> {

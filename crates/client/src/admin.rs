@@ -16,6 +16,25 @@ use remora_state::ImportSummary;
 use crate::stream::TRANSFER_TIMEOUT;
 use crate::{BodyStream, Client, Document, Error, Result, escape};
 
+/// What a restore does with the access control of the cluster that has saved the backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreAccess {
+    Keep,
+    Restore,
+    /// Like `Restore`, even if that disables it.
+    RestoreOpen,
+}
+
+impl RestoreAccess {
+    fn query(self) -> &'static str {
+        match self {
+            RestoreAccess::Keep => "allow_open=false",
+            RestoreAccess::Restore => "with_access=true",
+            RestoreAccess::RestoreOpen => "allow_open=true",
+        }
+    }
+}
+
 impl Client {
     pub async fn acl_settings(&self) -> Result<Document<AclSettings>> {
         self.get("/admin/acl").await
@@ -135,7 +154,7 @@ impl Client {
         &self,
         backup: File,
         prefix: Option<&str>,
-        allow_open: bool,
+        access: RestoreAccess,
         on_progress: impl Fn(usize) + Send + 'static,
     ) -> Result<Option<RestoreSummary>> {
         // The rejection of an unread upload would be lost with the connection.
@@ -144,7 +163,7 @@ impl Client {
             return Ok(None);
         }
         let prefix = prefix.map(|it| format!("&prefix={}", escape(it))).unwrap_or_default();
-        let path = format!("/admin/snapshot/preview?allow_open={allow_open}{prefix}");
+        let path = format!("/admin/snapshot/preview?{}{prefix}", access.query());
         self.upload(&path, backup, on_progress).await?.json().map(Some)
     }
 
@@ -174,11 +193,11 @@ impl Client {
     pub async fn restore(
         &self,
         backup: File,
-        allow_open: bool,
+        access: RestoreAccess,
         on_progress: impl Fn(usize) + Send + 'static,
     ) -> Result<RestoreResponse> {
-        let path = if allow_open { "/admin/snapshot?allow_open" } else { "/admin/snapshot" };
-        self.upload(path, backup, on_progress).await?.json()
+        let path = format!("/admin/snapshot?{}", access.query());
+        self.upload(&path, backup, on_progress).await?.json()
     }
 
     /// `on_progress` gets the size of each chunk that is sent.

@@ -41,6 +41,7 @@ use agents::Agents;
 use reply::Reply;
 
 pub use acl::{NewToken, Object, ObjectKind};
+pub use admin::RestoreAccess;
 pub use agent::{Definitions, TemplateSubject};
 pub use catalog::{CatalogNode, Consistency};
 pub use cluster_view::FileQuery;

@@ -164,7 +164,7 @@ impl Cluster {
 
     /// Returns the state that this agent has right now, however stale. Never waits.
     pub fn snapshot(&self) -> Arc<State> {
-        self.replica.snapshot()
+        self.replica.client_snapshot()
     }
 
     /// Returns the state for templates. It lags shortly after a recovery.

@@ -7,6 +7,7 @@ use remora_files::{
     Attributes, Config, ForEachSpec, Guard, PrefixSpec, ReloadAction, ReloadSpec, ShrinkLimit,
     Slots, TemplateSource, TemplateSpec, Wait,
 };
+use remora_model::RELOAD_LOCKS;
 use remora_model::limits;
 
 use super::error::{ConfigError, Result};
@@ -14,9 +15,6 @@ use super::schema::{FilesSection, ReloadSection, ReloadSetting, TemplateSection,
 use super::template_syntax;
 use super::value_types::{AccountSetting, Mode, Percent, Span};
 use super::whole_file;
-
-/// The name prefix of the locks that implement `slots`.
-const LOCK_PREFIX: &str = "remora/reload/";
 
 /// Checks the entries of the three sections against each other.
 pub(super) fn file_outputs(
@@ -191,7 +189,7 @@ fn reload_spec(key: &str, name: Option<&str>, section: ReloadSection) -> Result<
         (Some(0), _) => {
             return Err(ConfigError::setting(format!("{key}.slots"), "must be at least 1"));
         }
-        (Some(count), Some(name)) => Some(Slots { lock: format!("{LOCK_PREFIX}{name}"), count }),
+        (Some(count), Some(name)) => Some(Slots { lock: format!("{RELOAD_LOCKS}{name}"), count }),
         (Some(_), None) => {
             let message = "only entries of `reloads` have slots: agents share them by their name";
             return Err(ConfigError::setting(format!("{key}.slots"), message));

@@ -158,6 +158,8 @@ pub struct ClusterSection {
     #[serde(deserialize_with = "texts")]
     pub join: Vec<String>,
     pub expect: Option<u32>,
+    /// The public parts of the join tokens of `remora init`.
+    pub first_servers: Vec<String>,
     pub replace_after: Option<Period>,
     pub retire_after: Option<Period>,
     pub max_expiry_pause: Option<Span>,

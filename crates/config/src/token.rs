@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use remora_identity::JoinToken;
+use remora_identity::{JoinToken, PublicToken};
 use remora_model::{bare, decode_text, limits};
 use remora_text::errors::os_error_text;
 
 use super::error::{ConfigError, Result};
+use super::schema::ClusterSection;
 
 /// The environment variable that holds the token itself.
 pub(super) const VARIABLE: &str = "REMORA_JOIN_TOKEN";
@@ -88,6 +89,13 @@ pub(super) fn read_token(key: &str, path: &Path) -> Result<String> {
         }
         token => Ok(token.to_owned()),
     }
+}
+
+/// Parses `cluster.first_servers`.
+pub(super) fn first_servers(section: &ClusterSection) -> Result<Vec<PublicToken>> {
+    let invalid =
+        || ConfigError::setting("cluster.first_servers", "expected what `remora init` has written");
+    section.first_servers.iter().map(|text| PublicToken::parse(text).ok_or_else(invalid)).collect()
 }
 
 #[cfg(test)]

@@ -101,6 +101,7 @@ async fn remove(call: &ConsulRequest<'_>) -> HttpResult {
             .map(|member| member.id)
             .ok_or_else(|| unknown_server("address", asked))?,
     };
+    call.confirm_operator().await?;
     let request = AdminRequest::RemoveServer(server);
     call.frontend.cluster.admin_request(request).await.map_err(failed)?;
     Ok(response::empty(StatusCode::OK))
@@ -111,6 +112,7 @@ async fn transfer(call: &ConsulRequest<'_>) -> HttpResult {
         None => None,
         Some(asked) => Some(by_id(&call.frontend.cluster.snapshot(), asked)?),
     };
+    call.confirm_operator().await?;
     call.frontend.cluster.admin_request(AdminRequest::TransferLeader(to)).await.map_err(failed)?;
     call.json(&json!({ "Success": true }))
 }

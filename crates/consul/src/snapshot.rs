@@ -81,9 +81,9 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         return Ok(ForwardedRequest::new(&call).write(body).await?);
     }
     let pieces = unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT));
-    let options = RestoreOptions {
-        allow_open: call.params.all("allow_open").any(|value| matches!(value, "" | "true")),
-    };
+    let is_set = |name| call.params.all(name).any(|value| matches!(value, "" | "true"));
+    let options =
+        RestoreOptions { with_access: is_set("with_access"), allow_open: is_set("allow_open") };
     cluster.restore(&call.requester, options, pieces).await?.map_err(restore_failure)?;
     Ok(response::empty(StatusCode::OK))
 }

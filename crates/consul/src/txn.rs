@@ -78,7 +78,11 @@ fn op_errors(wanted: &[DecodedOp], failures: Vec<OpFailure>) -> Vec<TxnError> {
     let is_denial = |failure: &OpFailure| {
         matches!(
             failure.why,
-            OpError::Denied(_) | OpError::Refused(CommandRejected::ServiceNotAllowed { .. })
+            OpError::Denied(_)
+                | OpError::Refused(
+                    CommandRejected::ServiceNotAllowed { .. }
+                        | CommandRejected::ServiceNotWritable { .. }
+                )
         )
     };
     if failures.iter().any(is_denial) {

@@ -161,6 +161,7 @@ pub(super) async fn move_leader(
     if !cluster_status.voters.contains(&to) {
         return Err(bad_transferee);
     }
+    ctx.may(&*cluster.read_for_change().await?, RequiredPermission::Root)?;
     match cluster.admin_request(AdminRequest::TransferLeader(Some(to))).await {
         Ok(()) => Ok(MoveLeaderResponse { header: None }),
         Err(AdminError::Refused(_)) => Err(bad_transferee),

@@ -10,6 +10,7 @@
 
 mod provisional;
 
+use remora_access::RequiredPermission;
 use remora_cluster::{AdminError, AdminRequest, Consistency};
 use remora_model::{NodeId, Role};
 use remora_state::State;
@@ -146,6 +147,8 @@ pub(super) async fn remove(
 ) -> Result<MemberRemoveResponse> {
     let frontend = &ctx.frontend;
     let state = frontend.cluster.read(Consistency::Linearizable).await?;
+    // This server may have learned of a revocation only by that read.
+    ctx.may(&state, RequiredPermission::Root)?;
     let id = find_server(&state, request.id).ok_or_else(not_found)?;
     // etcd returns this error without a code.
     let text = "etcdserver: re-configuration failed due to not enough started members";
@@ -209,6 +212,7 @@ pub(super) async fn promote(
     let text = "etcdserver: can only promote a learner member which is in sync with leader";
     let not_in_sync = EtcdError::precondition(text);
     let state = frontend.cluster.read(Consistency::Linearizable).await?;
+    ctx.may(&state, RequiredPermission::Root)?;
     let is_provisional = provisional::is_provisional(id_mask(&state), request.id);
     let Some(id) = find_server(&state, request.id) else {
         return Err(if is_provisional { not_in_sync } else { not_found() });

@@ -64,6 +64,8 @@ impl WriteError {
 /// A check or reload command failed. Its text omits the output, which may quote any file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
+    #[error("the cluster denies a slot: {0}")]
+    NoSlot(String),
     #[error("{program} cannot be started: {}", os_error_text(error))]
     Start { program: String, error: io::Error },
     #[error("{command} ended with {status}")]

@@ -21,7 +21,7 @@ use super::pending_reload::PendingReload;
 use super::progress::{Obstacle, Outdated, Progress};
 use super::reload_action;
 use super::reload_schedule::ReloadSchedule;
-use super::reload_slots::{self, Slot};
+use super::reload_slots::{self, Slot, SlotError};
 
 /// Delay of a reload that several files share, so that files which change together need one run.
 /// The delay repeats while any of these files is about to be written.
@@ -291,8 +291,9 @@ impl ReloadTask {
             self.schedule.began(Instant::now());
             let attempt = self.attempt(&changed, handled);
             let ended = match slot {
-                Some(slot) => slot.during(attempt).await,
-                None => attempt.await,
+                Ok(Some(slot)) => slot.during(attempt).await,
+                Ok(None) => attempt.await,
+                Err(denial) => Err(self.count_failure(CommandError::NoSlot(denial.to_string()))),
             };
             self.record_failure(ended.as_ref().err());
             // Whoever waits for the run must find its failure on the status board.
@@ -335,14 +336,17 @@ impl ReloadTask {
     /// Waits until the reload may run, and returns its slot if it needs one. After the last file is
     /// gone, the interval does not count any more. Returns `None` if the files are gone before
     /// there is a slot: the marks stay, so the next start runs the reload.
-    async fn turn(&self, demand: &mut watch::Receiver<Demand>) -> Option<Option<Slot>> {
+    async fn turn(
+        &self,
+        demand: &mut watch::Receiver<Demand>,
+    ) -> Option<Result<Option<Slot>, SlotError>> {
         let due = self.schedule.due(Instant::now(), rng::random_range(0.0..=1.0));
         if due > Instant::now() {
             self.report(Level::Ok, "a change waits for the next reload");
             let _ = timeout_at(due, demand.wait_for(|demand| demand.files == 0)).await;
         }
         self.reload.settled().await;
-        let Some(slots) = &self.reload.spec.slots else { return Some(None) };
+        let Some(slots) = &self.reload.spec.slots else { return Some(Ok(None)) };
         let waiting = |ahead| {
             let text = format!("waiting for a slot of {:?}: {ahead} agents are ahead", slots.lock);
             self.report(Level::Ok, text);
@@ -382,13 +386,15 @@ impl ReloadTask {
 
     async fn act(&self) -> Result<String, CommandError> {
         let ended = reload_action::run(&self.reload.spec).await;
-        if let Err(error) = &ended {
-            self.file_metrics.reload_failures.inc();
-            self.reload.progress.send_modify(|it| it.reload_error = Some(error.message()));
-        } else {
-            self.file_metrics.reloads.inc();
-        }
-        ended
+        let output = ended.map_err(|error| self.count_failure(error))?;
+        self.file_metrics.reloads.inc();
+        Ok(output)
+    }
+
+    fn count_failure(&self, error: CommandError) -> CommandError {
+        self.file_metrics.reload_failures.inc();
+        self.reload.progress.send_modify(|it| it.reload_error = Some(error.message()));
+        error
     }
 }
 

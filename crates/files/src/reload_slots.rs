@@ -2,21 +2,23 @@
 //!
 //! Each agent takes a place in a queue: a key `NAME/LEASE` on a lease, as etcd's locks and
 //! `remora lock` have it. So `remora lock` with the same name holds reloads back. The agents with
-//! the oldest keys have a slot.
+//! the oldest keys have a slot. An agent needs no token for that: its certificate entitles it.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use remora_cluster::{Cluster, Consistency, Credential, KeepAlive, OwnToken, TtlStatus};
+use remora_cluster::{
+    Cluster, Consistency, Credential, KeepAlive, OwnToken, ProposeError, TtlStatus,
+};
 use remora_lifecycle::rng;
-use remora_model::{KeyRange, LeaseId, lease_of_lock_key, lock_key};
-use remora_state::{Command, Key, NotHeld, Outcome, Put, State, Topic};
+use remora_model::{Feature, KeyRange, LeaseId, lease_of_lock_key, lock_key};
+use remora_state::{
+    Command, CommandRejected, Key, NotHeld, Outcome, Put, SlotCommand, State, Topic,
+};
 
 use super::config::Slots;
 
-/// A slot whose agent is gone is free after this time.
-const TTL: Duration = Duration::from_secs(30);
 const RENEWAL: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 /// If the cluster cannot be asked for this long, the reload runs without a slot. Otherwise an
@@ -31,16 +33,18 @@ pub(super) struct Slot {
     cluster: Cluster,
     lease: LeaseId,
     key: Key,
+    /// False below `Feature::Slots`, where the agent queues like a client, with its default token.
+    by_certificate: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum SlotError {
+pub(super) enum SlotError {
     #[error(transparent)]
-    Propose(#[from] remora_cluster::ProposeError),
+    Propose(#[from] ProposeError),
     #[error(transparent)]
     Read(#[from] remora_cluster::ReadError),
     #[error(transparent)]
-    Refused(remora_state::CommandRejected),
+    Refused(CommandRejected),
     #[error(transparent)]
     NotHeld(NotHeld),
     #[error("the queue position is lost")]
@@ -49,20 +53,37 @@ enum SlotError {
     Expired,
 }
 
-/// Waits for a slot. Returns `None` if the cluster cannot be asked. Calls `waiting` with the number
-/// of agents that are ahead.
+impl SlotError {
+    /// Returns whether a cluster that works has decided against this agent. That is no reason to do
+    /// without a slot: all agents with the same config would reload at once.
+    fn is_denial(&self) -> bool {
+        matches!(
+            self,
+            SlotError::Refused(
+                CommandRejected::Denied(_)
+                    | CommandRejected::NoMember(_)
+                    | CommandRejected::TooManySlots
+                    | CommandRejected::KeyTooLong { .. }
+            ) | SlotError::NotHeld(NotHeld::Denied(_))
+        )
+    }
+}
+
+/// Waits for a slot. Returns `None` if the cluster cannot give any, and an error if it denies one.
+/// Calls `waiting` with the number of agents that are ahead.
 pub(super) async fn acquire(
     cluster: &Cluster,
     slots: &Slots,
     waiting: impl Fn(usize),
-) -> Option<Slot> {
+) -> Result<Option<Slot>, SlotError> {
     let mut lost_since = None;
     loop {
-        let error = match Slot::enter(cluster, slots).await {
-            Ok(slot) => match slot.reach_front(slots, &waiting).await {
-                Ok(()) => return Some(slot),
+        let slot = Slot::new(cluster, slots);
+        let error = match slot.enter(slots).await {
+            Ok(()) => match slot.reach_front(slots, &waiting).await {
+                Ok(()) => return Ok(Some(slot)),
                 Err(error) => {
-                    // An agent whose policies hide the queue would otherwise never reload.
+                    // An agent that cannot hold the queue would otherwise never reload.
                     if !matches!(error, SlotError::NotHeld(_)) {
                         lost_since = None;
                     }
@@ -72,44 +93,75 @@ pub(super) async fn acquire(
             },
             Err(error) => error,
         };
+        // Until all agents are upgraded, one without a token has no way to get a slot. Failing
+        // would keep its program on old files for as long as the upgrade takes.
+        if error.is_denial() && slot.by_certificate {
+            return Err(error);
+        }
         let error = error.to_string();
         if lost_since.get_or_insert_with(Instant::now).elapsed() >= CLUSTER_TIMEOUT {
             tracing::warn!(lock = slots.lock, error, "reloading without waiting for a slot");
-            return None;
+            return Ok(None);
         }
         tracing::debug!(lock = slots.lock, error, "cannot get a slot for a reload yet");
         sleep(RETRY).await;
     }
 }
 
+fn check_outcome(outcome: Outcome) -> Result<(), SlotError> {
+    match outcome {
+        Outcome::Refused(refusal) => Err(SlotError::Refused(refusal)),
+        _ => Ok(()),
+    }
+}
+
 impl Slot {
-    /// Takes a place at the end of the queue.
-    async fn enter(cluster: &Cluster, slots: &Slots) -> Result<Slot, SlotError> {
+    fn new(cluster: &Cluster, slots: &Slots) -> Slot {
         let lease = LeaseId(rng::random_range(1..=i64::MAX));
         let key = Key::from(lock_key(slots.lock.as_bytes(), lease));
-        let slot = Slot { cluster: cluster.clone(), lease, key: key.clone() };
-        slot.propose(Command::LeaseGrant { id: lease, ttl: TTL }).await?;
-        let value = cluster.name().as_str().as_bytes().to_vec().into();
-        let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
-        let put = Put { key, value, lease, prev_kv, ignore_value, ignore_lease };
-        match slot.propose(Command::Put(put)).await {
-            Ok(()) => Ok(slot),
-            Err(error) => {
-                slot.release().await;
-                Err(error)
-            }
-        }
+        let by_certificate = cluster.snapshot().supports(Feature::Slots);
+        Slot { cluster: cluster.clone(), lease, key, by_certificate }
     }
 
-    async fn propose(&self, command: Command) -> Result<(), SlotError> {
+    /// Takes a place at the end of the queue.
+    async fn enter(&self, slots: &Slots) -> Result<(), SlotError> {
+        let entered = if self.by_certificate {
+            let lock = slots.lock.as_str().into();
+            self.propose(SlotCommand::Enter { lock, lease: self.lease }).await
+        } else {
+            self.enter_as_client().await
+        };
+        // The command may have been applied, and others would wait for its lease to expire.
+        if matches!(entered, Err(SlotError::Propose(ProposeError::Unknown(_)))) {
+            self.release().await;
+        }
+        entered
+    }
+
+    async fn propose(&self, command: SlotCommand) -> Result<(), SlotError> {
+        let command = Command::Slot(self.cluster.header_info().id, command);
+        check_outcome(self.cluster.propose(command).await?)
+    }
+
+    async fn enter_as_client(&self) -> Result<(), SlotError> {
+        let lease = self.lease;
+        self.propose_as_client(Command::LeaseGrant { id: lease, ttl: SlotCommand::TTL }).await?;
+        let value = self.cluster.name().as_str().as_bytes().to_vec().into();
+        let (prev_kv, ignore_value, ignore_lease) = (false, false, false);
+        let put = Put { key: self.key.clone(), value, lease, prev_kv, ignore_value, ignore_lease };
+        let put = self.propose_as_client(Command::Put(put)).await;
+        if matches!(put, Err(SlotError::Refused(_))) {
+            self.release().await;
+        }
+        put
+    }
+
+    async fn propose_as_client(&self, command: Command) -> Result<(), SlotError> {
         // An edge must send the token itself, because servers do not trust its word for a caller.
         let token = self.cluster.own_token(OwnToken::Default);
         let credential = token.map_or(Credential::Nothing, Credential::Token);
         let requester = self.cluster.authenticate(&credential).await?;
-        match self.cluster.propose_for(&requester, command).await? {
-            Outcome::Refused(refusal) => Err(SlotError::Refused(refusal)),
-            _ => Ok(()),
-        }
+        check_outcome(self.cluster.propose_for(&requester, command).await?)
     }
 
     async fn reach_front(&self, slots: &Slots, waiting: &impl Fn(usize)) -> Result<(), SlotError> {
@@ -194,6 +246,13 @@ impl Slot {
     }
 
     async fn release(&self) {
-        let _ = timeout(RELEASE_TIMEOUT, self.propose(Command::LeaseRevoke(self.lease))).await;
+        let leave = async {
+            if self.by_certificate {
+                self.propose(SlotCommand::Leave(self.lease)).await
+            } else {
+                self.propose_as_client(Command::LeaseRevoke(self.lease)).await
+            }
+        };
+        let _ = timeout(RELEASE_TIMEOUT, leave).await;
     }
 }

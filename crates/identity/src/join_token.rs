@@ -4,7 +4,7 @@ use std::fmt;
 
 use zeroize::Zeroizing;
 
-use remora_model::{Digest, Role, TokenId, bare};
+use remora_model::{Digest, Role, TokenId, bare, unhex};
 
 use super::IdentityError;
 use super::key::Key;
@@ -53,6 +53,15 @@ impl JoinToken {
     /// Creates a token for agents of `role` that must trust the key with this digest.
     pub fn generate(role: Role, digest: Digest) -> Result<JoinToken, IdentityError> {
         JoinToken::new(role, digest, Secret::random()?)
+    }
+
+    /// Creates a token for each of the first servers of a cluster that does not exist yet. All yield
+    /// the same bootstrap key, by which the servers recognize each other. But none can be computed
+    /// from another, so a removed server cannot pose as one that remains.
+    pub fn for_first_servers(count: usize) -> Result<Vec<JoinToken>, IdentityError> {
+        let secret = Secret::random()?;
+        let digest = secret.shared().key(BOOTSTRAP_KEY)?.digest();
+        (0..count).map(|_| JoinToken::new(Role::Server, digest, secret.sibling()?)).collect()
     }
 
     fn new(role: Role, digest: Digest, secret: Secret) -> Result<JoinToken, IdentityError> {
@@ -119,14 +128,26 @@ impl JoinToken {
         if self.role != Role::Server {
             return Ok(None);
         }
-        let key = self.secret.key(BOOTSTRAP_KEY)?;
+        match self.bootstrap_key_from(&self.secret)? {
+            Some(key) => Ok(Some(key)),
+            None => self.bootstrap_key_from(&self.secret.shared()),
+        }
+    }
+
+    fn bootstrap_key_from(&self, secret: &Secret) -> Result<Option<Key>, IdentityError> {
+        let key = secret.key(BOOTSTRAP_KEY)?;
         Ok((key.digest() == self.digest).then_some(key))
     }
 
-    /// Returns the tokens that were created together with this one, if it is an offline server
-    /// token.
+    /// Returns what a cluster stores to verify this token.
+    pub fn public(&self) -> Result<PublicToken, IdentityError> {
+        Ok(PublicToken { id: self.id, key: self.key()?.public().to_vec() })
+    }
+
+    /// Returns the tokens that were created together with this one, if it is the server token of
+    /// [`OfflineTokens`].
     pub fn offline_tokens(&self) -> Result<Option<OfflineTokens>, IdentityError> {
-        if self.bootstrap_key()?.is_none() {
+        if self.role != Role::Server || self.bootstrap_key_from(&self.secret)?.is_none() {
             return Ok(None);
         }
         let derived = |role: Role| {
@@ -135,6 +156,32 @@ impl JoinToken {
         };
         let (edge, relay) = (derived(Role::Edge)?, derived(Role::Relay)?);
         Ok(Some(OfflineTokens { server: self.clone(), edge, relay }))
+    }
+}
+
+/// The part of a join token that is no secret. Its text is `<id>-<key>` in hex digits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublicToken {
+    pub id: TokenId,
+    /// The public half of [`JoinToken::key`].
+    pub key: Vec<u8>,
+}
+
+impl PublicToken {
+    /// The length of an uncompressed point of P-256.
+    const KEY_LEN: usize = 65;
+
+    pub fn parse(text: &str) -> Option<PublicToken> {
+        let (id, key) = text.split_once('-')?;
+        let key: [u8; PublicToken::KEY_LEN] = unhex(key)?;
+        Some(PublicToken { id: TokenId::parse(id)?, key: key.to_vec() })
+    }
+}
+
+impl fmt::Display for PublicToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-", self.id)?;
+        self.key.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 

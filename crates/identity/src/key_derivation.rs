@@ -16,6 +16,8 @@ use super::key::{Key, random};
 const SALT: &[u8] = b"remora join token 1";
 /// One number in 2^32 is not a valid P-256 key. This many in a row do not happen.
 const TRIES: u8 = 8;
+/// The bytes that sibling secrets share. Each half has the 128 bits of security of a P-256 key.
+const SHARED: usize = 16;
 
 /// 256 random bits. Only `reveal` shows them, and they are wiped when dropped.
 #[derive(Clone)]
@@ -26,6 +28,20 @@ impl Secret {
         let mut bytes = Zeroizing::new([0; 32]);
         random(bytes.as_mut_slice())?;
         Ok(Secret(bytes))
+    }
+
+    /// Returns a new secret whose first half is that of this one.
+    pub(super) fn sibling(&self) -> Result<Secret, IdentityError> {
+        let mut sibling = self.clone();
+        random(&mut sibling.0[SHARED..])?;
+        Ok(sibling)
+    }
+
+    /// Returns the secret that all siblings of this one have in common.
+    pub(super) fn shared(&self) -> Secret {
+        let mut shared = self.clone();
+        shared.0[SHARED..].fill(0);
+        shared
     }
 
     pub(super) fn new(bytes: [u8; 32]) -> Secret {

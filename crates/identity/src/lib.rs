@@ -39,7 +39,7 @@ pub use data_dir::{
 };
 pub use error::IdentityError;
 pub use join_proof::{Proof, prove, verify_proof};
-pub use join_token::{JoinToken, OfflineTokens, TokenError};
+pub use join_token::{JoinToken, OfflineTokens, PublicToken, TokenError};
 pub use key::{Key, certified_key, digest_of};
 pub use key_derivation::Secret;
 pub use login_token::LoginToken;

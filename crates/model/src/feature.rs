@@ -93,6 +93,16 @@ pub enum Feature {
     Surveys,
     /// `Command::BackupSaved`.
     BackupTime,
+    /// `ReplacementSource::BackupData`.
+    RestoreKeepsAccess,
+    /// A join token that was made for one server admits no other agent.
+    ServerTokens,
+    /// The policies of a new join token also decide which services its agents may register.
+    RegistrationByPolicy,
+    /// `Command::Slot`.
+    Slots,
+    /// The end of a rotation marks the last backup as outdated.
+    OutdatedBackup,
 }
 
 impl Feature {
@@ -119,6 +129,7 @@ impl Feature {
             | ImportedTokens => 7,
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
             | ReturningServers | Surveys | BackupTime => 8,
+            RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup => 9,
         }
     }
 }
@@ -173,6 +184,11 @@ mod tests {
             (ReturningServers, 8),
             (Surveys, 8),
             (BackupTime, 8),
+            (RestoreKeepsAccess, 9),
+            (ServerTokens, 9),
+            (RegistrationByPolicy, 9),
+            (Slots, 9),
+            (OutdatedBackup, 9),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

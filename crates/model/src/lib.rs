@@ -39,7 +39,7 @@ pub use id::{AclId, Applied, Index, LeaseId, NodeId, QueryId, Revision, SessionI
 pub use instance::{Endpoint, ServiceDef, Source, TaggedAddress, Weights, host_of};
 pub use json_size::{JsonSize, JsonTooLarge, check_json_size, check_json_tree};
 pub use key_path::{KeyListing, KeyPath, KeySource, NamedKey, PathDialect, shell_variable_name};
-pub use lock_key::{lease_of_lock_key, lock_key};
+pub use lock_key::{RELOAD_LOCKS, lease_of_lock_key, lock_key};
 pub use log_mark::LogMark;
 pub use member::{DEFAULT_PEER_PORT, Member, Role, ServerFault};
 pub use name::{Folded, NameError, NodeName, fold, validate_service_name};

@@ -565,6 +565,8 @@ pub const AUTHORITY: usize = 32 * 1024;
 pub const LOST_MEMBERS: usize = 4096;
 /// Maximum names of removed agents that are kept from joining again.
 pub const EXCLUDED_NAMES: usize = 4096;
+/// Maximum size of the keys with which one agent holds or waits for slots of reloads.
+pub const RELOAD_SLOTS: u64 = 64 * 1024;
 /// Maximum problems that one agent reports to the servers.
 pub const EDGE_PROBLEMS: usize = 16;
 /// Maximum size of the problem reports of all agents at one server.

@@ -2,6 +2,9 @@
 
 use super::LeaseId;
 
+/// Begins the names of the locks whose holders may run a reload.
+pub const RELOAD_LOCKS: &str = "remora/reload/";
+
 /// Returns the key with which the holder of a lease waits for a lock, or holds it.
 pub fn lock_key(name: &[u8], lease: LeaseId) -> Vec<u8> {
     let sign = if lease.0 < 0 { "-" } else { "" };

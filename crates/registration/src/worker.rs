@@ -251,12 +251,14 @@ impl Worker {
     }
 
     /// Returns the parts of the state whose changes concern the worker: its node and its policies,
-    /// the nodes and ACLs that alias checks read, and the members if it needs its node key.
+    /// the nodes that alias checks read, the ACLs if either depends on them, and the members if it needs its node key.
     fn topics_to_watch(&self) -> BTreeSet<Topic> {
         let own = &self.local.folded;
         let others = self.local.aliases().filter_map(|check| alias_check::subject(&check.def, own));
         let nodes = others.chain([own.clone()]).map(Topic::Node);
-        let rights = self.local.aliases().next().map(|_| Topic::Acl);
+        let state = self.cluster.own_node_snapshot();
+        let by_policy = self.local.node.agent.is_some_and(|id| state.registers_by_policy(id));
+        let rights = (by_policy || self.local.aliases().next().is_some()).then_some(Topic::Acl);
         let members = self.has_credentials.then_some(Topic::Members);
         nodes
             .chain(self.local.node.agent.map(Topic::Policies))

@@ -56,6 +56,8 @@ struct Shared {
     root: ArcSwap<State>,
     frozen: ArcSwapOption<State>,
     last_catalog: ArcSwapOption<LastCatalog>,
+    /// See [`Replica::follow_access`].
+    newer_access: ArcSwapOption<State>,
     is_catching_up: AtomicBool,
     changed_rows: AtomicU64,
     applied: watch::Sender<Applied>,
@@ -115,9 +117,32 @@ impl Replica {
         self.shared.root.load_full()
     }
 
+    /// Returns the current state, with the newest ACLs and users that this agent has. Requests are
+    /// judged by it. It may be the state of no single log index, so it must not be stored or sent.
+    pub fn client_snapshot(&self) -> Arc<State> {
+        let state = self.snapshot();
+        match &*self.shared.newer_access.load() {
+            Some(newer) if newer.applied().index > state.applied().index => {
+                Arc::new(state.with_access_of(newer))
+            }
+            _ => state,
+        }
+    }
+
+    /// Judges requests by the ACLs and users of `newer`, until this replica has caught up with it.
+    /// A server that is behind would otherwise honor tokens whose deletion it knows of.
+    pub fn follow_access(&self, newer: Arc<State>) {
+        let before = self.client_snapshot();
+        let is_changed = !newer.has_same_access(&before);
+        self.shared.newer_access.store(Some(newer));
+        if is_changed {
+            self.shared.topics.notify_all(Revision::MAX);
+        }
+    }
+
     /// Returns the state that templates follow: the current one, unless it is frozen.
     pub fn template_snapshot(&self) -> Arc<State> {
-        self.shared.frozen.load_full().unwrap_or_else(|| self.snapshot())
+        self.shared.frozen.load_full().unwrap_or_else(|| self.client_snapshot())
     }
 
     /// Returns the position of the state that templates follow. The subscribers of all changes up

@@ -160,6 +160,7 @@ impl State {
             | Command::CompactForQuota
             | Command::Datacenter(_)
             | Command::Rotation(_)
+            | Command::Slot(..)
             | Command::Capacity(..)
             | Command::MajorityCapacity(_)
             | Command::Checkpoint => authorizer.may(RequiredPermission::Root),

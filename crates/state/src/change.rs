@@ -132,6 +132,8 @@ impl Changes {
                     | Change::Name(NameChange::LostAt(..))
                     | Change::Name(NameChange::Exclusion(..) | NameChange::TokenCreated(..))
                     | Change::Name(NameChange::TokenName(..) | NameChange::FormerServer(..))
+                    | Change::Name(NameChange::TokenServer(..))
+                    | Change::Name(NameChange::TokenRegistersByPolicy(_))
             )
         };
         if !self.rows.iter().any(is_secret) {

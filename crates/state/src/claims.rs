@@ -112,6 +112,14 @@ pub enum NameChange {
     /// The id and the token of a removed server, until a server joins under its name. The row is
     /// deleted with the token. Servers only, from `Feature::ReturningServers` on.
     FormerServer(Folded, Option<(NodeId, TokenId)>),
+    /// The only server that a token admits. The row is deleted with `TokenTracked`. Servers only,
+    /// from `Feature::ServerTokens` on.
+    TokenServer(TokenId, Folded),
+    /// The token's policies also decide what its agents register. The row is deleted with
+    /// `TokenTracked`. Servers only, from `Feature::RegistrationByPolicy` on.
+    TokenRegistersByPolicy(TokenId),
+    /// Whether a member has joined with such a token.
+    MemberRegistersByPolicy(NodeId, bool),
 }
 
 /// The tables of claims, of service limits, and of the tokens that members joined with.
@@ -128,6 +136,10 @@ pub(super) struct Names {
     pub token_indexes: OrdMap<TokenId, Index>,
     pub token_names: OrdMap<TokenId, Arc<str>>,
     pub former_servers: OrdMap<Folded, (NodeId, TokenId)>,
+    pub token_servers: OrdMap<TokenId, Folded>,
+    pub tokens_by_policy: OrdSet<TokenId>,
+    /// A set, as a map for the sake of `table_diff`.
+    pub members_by_policy: OrdMap<NodeId, ()>,
 }
 
 impl Names {
@@ -152,6 +164,14 @@ impl Names {
                 self.tracked_tokens.remove(id);
                 self.token_indexes.remove(id);
                 self.token_names.remove(id);
+                self.token_servers.remove(id);
+                self.tokens_by_policy.remove(id);
+            }
+            NameChange::TokenServer(id, name) => _ = self.token_servers.insert(*id, name.clone()),
+            NameChange::TokenRegistersByPolicy(id) => _ = self.tokens_by_policy.insert(*id),
+            NameChange::MemberRegistersByPolicy(id, applies) => {
+                put_row(&mut self.members_by_policy, id, applies.then_some(&()));
+                touch.topics.insert(Topic::Policies(*id));
             }
             NameChange::TokenCreated(id, index) => _ = self.token_indexes.insert(*id, *index),
             NameChange::Exclusion(name, row) => {
@@ -168,6 +188,9 @@ impl Names {
     /// Returns the rows that all agents have.
     pub fn shared_rows(&self) -> impl Iterator<Item = NameChange> {
         let claims = puts(&self.claims, NameChange::Claim);
-        claims.chain(puts(&self.member_services, NameChange::MemberServices))
+        let services = puts(&self.member_services, NameChange::MemberServices);
+        let members = self.members_by_policy.keys();
+        let by_policy = members.map(|id| NameChange::MemberRegistersByPolicy(*id, true));
+        claims.chain(services).chain(by_policy)
     }
 }

@@ -200,6 +200,22 @@ pub enum Command {
     /// Records that a backup was saved at this Unix time, in seconds. Cluster time would not do: it
     /// stops without a leader, while a backup keeps aging. Valid from `Feature::BackupTime` on.
     BackupSaved(u64),
+    /// Changes an agent's place in the queue of a reload. Valid from `Feature::Slots` on.
+    Slot(NodeId, SlotCommand),
+}
+
+/// What an agent may do with the locks below `RELOAD_LOCKS`, without any right to keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SlotCommand {
+    /// Grants the lease, and queues for the lock with it.
+    Enter { lock: Arc<str>, lease: LeaseId },
+    /// Revokes the lease of an `Enter`.
+    Leave(LeaseId),
+}
+
+impl SlotCommand {
+    /// A slot whose agent is gone is free after this time.
+    pub const TTL: std::time::Duration = std::time::Duration::from_secs(30);
 }
 
 /// The occasion of a [`Command::Close`], which is applied in the same log entry.
@@ -252,7 +268,11 @@ impl Command {
             Command::Name(NameCommand::NamedTokenPut(_)) => Feature::NamedTokens.level(),
             Command::Name(_) => Feature::Names.level(),
             Command::ImportEtcd { .. } => Feature::EtcdImport.level(),
-            Command::Replace(_) => Feature::Replace.level(),
+            Command::Replace(replacement) => match replacement.source {
+                ReplacementSource::BackupData(_) => Feature::RestoreKeepsAccess.level(),
+                _ => Feature::Replace.level(),
+            },
+            Command::Slot(..) => Feature::Slots.level(),
             Command::Link(_) => Feature::Links.level(),
             Command::Capacity(..) => Feature::Capacity.level(),
             Command::MajorityCapacity(_) => Feature::MajorityQuota.level(),
@@ -348,12 +368,25 @@ pub struct Replacement {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplacementSource {
-    /// The backup that was staged under this id.
+    /// The backup that was staged under this id, with its access control.
     Backup(u128),
     /// As [`Command::ImportEtcd`].
     Etcd { id: u128, force: bool },
     /// As [`Command::Recover`]. It never enters the log, so it is valid at every feature level.
     Survivor(NodeId),
+    /// Like `Backup`, but the cluster that has saved it keeps its current access control. Valid from
+    /// `Feature::RestoreKeepsAccess` on.
+    BackupData(u128),
+}
+
+/// Whose ACLs and etcd users a cluster has after the restore of one of its own backups. Another
+/// cluster always gets those of the backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum AccessAfterRestore {
+    /// The backup may have credentials that were revoked since.
+    #[default]
+    Current,
+    Backup,
 }
 
 /// What only the proposer of a [`Replacement`] knows.

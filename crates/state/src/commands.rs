@@ -60,6 +60,7 @@ mod restore;
 mod rotation;
 mod service_limit;
 mod sessions;
+mod slots;
 mod take_over;
 mod txn_consul;
 mod txn_etcd;
@@ -222,6 +223,7 @@ fn evaluate(
             change_set.push(Change::BackupSaved(*time));
             Ok(Outcome::Done)
         }
+        Command::Slot(agent, command) => slots::evaluate(change_set, *agent, command),
         Command::Unstage(id) => Ok(restore::unstage(change_set, *id)),
         Command::Recover { survivor, lineage } => restore::recover(change_set, *survivor, *lineage),
         Command::EtcdTxn(txn) => txn_etcd::txn(change_set, txn),

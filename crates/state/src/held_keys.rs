@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use remora_model::{AclId, KeyRange, NodeId, Position, Revision, TokenId, limits};
+use remora_model::{
+    AclId, Feature, KeyRange, NodeId, Position, RELOAD_LOCKS, Revision, TokenId, limits,
+};
 
 use super::State;
 use super::mvcc::quota_usage;
@@ -107,8 +109,13 @@ impl State {
         asked: impl IntoIterator<Item = &'a KeyRange>,
     ) -> Grants {
         let policies = self.policies_of(edge).map_or(&[][..], |policies| policies);
+        // Every agent needs to see who is ahead of it in the queue of a reload.
+        let slots = KeyRange::prefix(&Key::from_static(RELOAD_LOCKS.as_bytes()));
+        let takes_slots = self.supports(Feature::Slots) && self.agent(edge).is_some();
         let decide = |range: &KeyRange| {
-            let may_read = self.may_hold_all(edge) || self.acl.policies_read(policies, range);
+            let may_read = self.may_hold_all(edge)
+                || self.acl.policies_read(policies, range)
+                || takes_slots && slots.includes(range);
             (range.clone(), if may_read { KeyGrant::Held } else { KeyGrant::Denied })
         };
         asked.into_iter().take(limits::HELD_RANGES).map(decide).collect()

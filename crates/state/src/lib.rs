@@ -11,7 +11,7 @@
 //! | `decode_depth`, `interpolation`, `topic`, `tree` | building blocks |
 //! | `alarms`, `autopilot`, `claims`, `fields`, `import_record`, `import_summary`, `rotation`, `rows`, `scope` | rows |
 //! | `State`, `capacity`, `catalog`, `change`, `footprint`, `held_keys`, `links`, `mvcc`, `prepared_query` | the tables, with their lookups and sizes |
-//! | `command`, `names`, `scan_budget`, `space_effect`, `txn_consul`, `txn_etcd` | requests and their outcomes |
+//! | `command`, `names`, `scan_budget`, `service_limit`, `space_effect`, `txn_consul`, `txn_etcd` | requests and their outcomes |
 //! | `datacenter`, `history_query`, `key_diff`, `mirror`, `size_limits` | further queries |
 //! | `authorize`, `authorize_catalog`, `unprivileged` | what a caller may do |
 //! | `snapshot` | snapshots and backups |
@@ -55,6 +55,7 @@ pub mod rotation;
 mod rows;
 mod scan_budget;
 mod scope;
+mod service_limit;
 mod size_limits;
 mod snapshot;
 mod space_effect;
@@ -109,9 +110,9 @@ pub use catalog::liveness_rows::LivenessRows;
 pub use catalog::user_events::EventDef;
 pub use change::{Change, Changes};
 pub use command::{
-    Admission, CatalogOp, CloseOn, ClusterBootstrap, Command, CommandRejected, DeleteRange, Effect,
-    KvCommand, LinkUpdate, OnBehalfOf, Outcome, Proposal, Put, Replacement, ReplacementSource,
-    Safeguards, TokenPut, Trust,
+    AccessAfterRestore, Admission, CatalogOp, CloseOn, ClusterBootstrap, Command, CommandRejected,
+    DeleteRange, Effect, KvCommand, LinkUpdate, OnBehalfOf, Outcome, Proposal, Put, Replacement,
+    ReplacementSource, Safeguards, SlotCommand, TokenPut, Trust,
 };
 pub use datacenter::{DEFAULT_DATACENTER, OwnDatacenter};
 pub use footprint::{RESERVED_OUTPUT, Usage, reserved_output};
@@ -154,7 +155,7 @@ pub use view::{StateDiff, ViewChanges};
 
 /// The highest feature level that this build supports. All servers must evaluate a command alike,
 /// so a change to the decisions of `State::apply` takes effect only from a new level on.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 
 /// The whole state at one position of the log. Rows are private: only `apply_changes` mutates them.
 #[derive(Clone)]
@@ -445,6 +446,17 @@ impl State {
     /// Returns Consul's tokens, policies and roles, and whether they are enabled.
     pub fn acl(&self) -> &Acl {
         &self.acl
+    }
+
+    /// Returns this state with the ACLs and users of another one.
+    pub fn with_access_of(&self, other: &State) -> State {
+        State { acl: other.acl.clone(), accounts: other.accounts.clone(), ..self.clone() }
+    }
+
+    /// Returns whether another state of this cluster has the same ACLs and users.
+    pub fn has_same_access(&self, other: &State) -> bool {
+        self.acl.changes_since(&other.acl).next().is_none()
+            && self.accounts.changes_since(&other.accounts).next().is_none()
     }
 
     /// Returns the encrypted secret of an ACL token, if this is a server's state.

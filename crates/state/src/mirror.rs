@@ -10,8 +10,8 @@
 use remora_model::{CheckDef, Folded, Health, Meta, Source};
 
 use super::State;
-use super::claims::ServiceNames;
 use super::rows::{CheckRow, InstanceRow, NodeRow};
+use super::service_limit::ServiceLimit;
 
 /// The key in the metadata of a node or an instance that an import has written.
 pub use remora_model::catalog_limits::IMPORT_MARK;
@@ -39,13 +39,12 @@ impl State {
         self.has_claims() && row.source == Source::Catalog && has_mark(&row.def.meta)
     }
 
-    /// Returns true if an agent that is limited to `services` may take the node over. It decides the
+    /// Returns true if an agent with this limit may take the node over. It decides the
     /// address, so its join token must allow every service there.
-    pub(crate) fn may_take_over(&self, row: &NodeRow, services: Option<&ServiceNames>) -> bool {
+    pub(crate) fn may_take_over(&self, row: &NodeRow, limit: ServiceLimit<'_>) -> bool {
         let node = Folded::new(&row.def.name);
-        let is_allowed = |name: &str| services.is_none_or(|all| all.contains(&Folded::new(name)));
         self.is_mirrored_node(row)
-            && self.instances_on_node(&node).all(|instance| is_allowed(&instance.def.name))
+            && self.instances_on_node(&node).all(|instance| limit.allows(&instance.def.name))
     }
 
     /// Returns Consul's verdict on what an agent's new check is about, if that is mirrored. The

@@ -24,6 +24,7 @@ use remora_model::{
 use super::State;
 use super::catalog::agent_health::{LEFT, STOPPED_CHECK, stopped_check};
 use super::command::{Admission, CatalogOp, CommandRejected, TokenPut};
+use super::service_limit::ServiceLimit;
 
 pub use super::claims::{
     CHALLENGE_TIMEOUT, Challenge, Exclusion, NameChange, NameClaim, Rival, ServiceNames,
@@ -69,8 +70,9 @@ pub struct NamedTokenPut {
     pub policies: Option<Arc<[AclId]>>,
     pub services: Option<ServiceNames>,
     pub name: Option<Arc<str>>,
-    /// If a server has this name, it counts as having joined with the new token. A running server
-    /// never presents a token that it is given, but needs it once it loses its log.
+    /// The only server that the token admits, from `Feature::ServerTokens` on. If that is a member,
+    /// it counts as having joined with the new token. A running server never presents a token that
+    /// it is given, but needs it once it loses its log.
     pub server: Option<Folded>,
 }
 
@@ -206,18 +208,18 @@ impl State {
     /// Fails if a node with this name was registered through the catalog API, and has no agent.
     /// A mirror of a Consul agent's node is the exception.
     pub fn check_not_external(&self, name: &str) -> Result<(), CommandRejected> {
-        let services = self.member_named(name).and_then(|member| self.member_services(member.id));
-        self.check_not_external_for(name, services)
+        let limit = self.member_named(name).map(|member| self.limit_of_member(member.id));
+        self.check_not_external_for(name, limit.unwrap_or_default())
     }
 
-    /// Like [`State::check_not_external`], for an agent that is limited to `services`, if any.
+    /// Like [`State::check_not_external`], for an agent with this limit.
     pub(crate) fn check_not_external_for(
         &self,
         name: &str,
-        services: Option<&ServiceNames>,
+        limit: ServiceLimit<'_>,
     ) -> Result<(), CommandRejected> {
         match self.node(name) {
-            Some(row) if row.def.agent.is_none() && !self.may_take_over(row, services) => {
+            Some(row) if row.def.agent.is_none() && !self.may_take_over(row, limit) => {
                 Err(CommandRejected::ExternalNode(row.def.name.clone()))
             }
             _ => Ok(()),

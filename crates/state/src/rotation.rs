@@ -95,3 +95,7 @@ impl Rotation {
         next_root.into_iter().chain(puts(&self.moved, RotationChange::Moved))
     }
 }
+
+/// The time that the last backup gets at the end of a rotation. No agent trusts the CA in it any
+/// more, so it counts as older than any threshold of an alert.
+pub const OUTDATED_BACKUP: u64 = 0;

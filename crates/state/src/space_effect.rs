@@ -70,6 +70,7 @@ impl Command {
             | Command::AddMember(_)
             | Command::UpdateMember { .. }
             | Command::Rotation(_)
+            | Command::Slot(..)
             | Command::RemoveMember(_)
             | Command::Name(_)
             | Command::RaiseFeatureLevel(_)

@@ -32,12 +32,15 @@ pub(in crate::cli) struct Args {
     /// How many agents can join with the token [default: 1 for servers, any number for others]
     #[arg(long, value_name = "N", conflicts_with = "offline")]
     uses: Option<u64>,
-    /// ACL policy of the edges or relays that join with the token: they replicate only the keys and
-    /// services that their policies let them read; may be repeated
+    /// ACL policy of the edges or relays that join with the token: they replicate only what their
+    /// policies let them read, and register only what those let them write; may be repeated
     #[arg(long = "policy", value_name = "NAME", conflicts_with = "offline")]
     policies: Vec<String>,
-    /// Service that the edges which join with the token may register; may be repeated [default: any
-    /// service]
+    /// Let the edges or relays read everything, and register any service unless --service is given.
+    /// If ACLs deny by default, this or --policy is required
+    #[arg(long, conflicts_with_all = ["policies", "offline"])]
+    all_rights: bool,
+    /// Limit the edges that join with the token to registering this service; may be repeated
     #[arg(long = "service", value_name = "NAME", conflicts_with = "offline")]
     services: Vec<String>,
     /// Create the first tokens before there is a cluster: one for servers and one for edges, with
@@ -95,6 +98,7 @@ async fn create(args: &Args) -> Result {
         uses: args.uses,
         policies: Some(args.policies.clone()).filter(|names| !names.is_empty()),
         services: Some(args.services.clone()).filter(|names| !names.is_empty()),
+        all_rights: args.all_rights,
         name: args.name.clone(),
         server: None,
     };
@@ -149,6 +153,7 @@ fn row(row: &JoinTokenSummary) -> [String; 9] {
         (false, false) => "online",
     };
     let services = match &row.services {
+        None if row.registers_by_policy => "(by policy)".to_owned(),
         None => "(any)".to_owned(),
         Some(names) if names.is_empty() => "(none)".to_owned(),
         Some(names) => names.iter().map(Folded::as_str).collect::<Vec<_>>().join(" "),

@@ -193,6 +193,7 @@ pub fn documented() -> Vec<Limit> {
         JOIN_TOKEN_NAME "Name of a join token"
         IMPORTED_TOKENS "Records of imported ACL tokens"
         EXCLUDED_NAMES "Removed agents that are kept out"
+        RELOAD_SLOTS "Keys of one agent's reload slots"
         EDGE_PROBLEMS "Problems that an agent reports to the servers"
         EDGE_REPORTS "Problem reports of all agents at one server"
         SURVEY_TIMEOUT "Wait for an agent's traffic or files"

@@ -34,6 +34,7 @@ pub(super) async fn create(parts: AdminState, body: RequestBody) -> Result<Json<
     check_name_and_server(&request)?;
     let policies = policies(&cluster.snapshot(), &request)?;
     let services = services(&cluster.snapshot(), &request)?;
+    check_rights(&cluster.snapshot(), &request, policies.as_deref())?;
     let root = cluster.snapshot().identity().root.ok_or_else(|| {
         ApiError::Conflict(
             "this cluster uses no certificates, so it needs no join tokens".to_owned(),
@@ -41,7 +42,7 @@ pub(super) async fn create(parts: AdminState, body: RequestBody) -> Result<Json<
     })?;
     let failed = |error: remora_identity::IdentityError| ApiError::Failed(error.to_string());
     let token = JoinToken::generate(request.role, root).map_err(failed)?;
-    let public = token.key().map_err(failed)?.public().to_vec().into();
+    let public = token.public().map_err(failed)?.key.into();
     let def = TokenDef { id: token.id(), role: request.role, public };
     check_token_limit(cluster)?;
     let put = TokenPut { def, ttl, uses };
@@ -90,6 +91,42 @@ fn check_name_and_server(request: &JoinTokenRequest) -> Result<()> {
         return Err(ApiError::Request("server: needs the role server".to_owned()));
     }
     Ok(())
+}
+
+/// Fails if the token would have more rights than were asked for, or fewer than it names.
+fn check_rights(
+    state: &State,
+    request: &JoinTokenRequest,
+    policies: Option<&[AclId]>,
+) -> Result<()> {
+    let acl = state.acl();
+    let Some(policies) = policies else {
+        if acl.denies_by_default() && request.role.follows() && !request.all_rights {
+            let why = "without a policy, every host with this token could read all keys and \
+                       services: add --policy NAME, or --all-rights to accept that (in the API, \
+                       `policies` or `all_rights`)";
+            return Err(ApiError::Request(why.to_owned()));
+        }
+        return Ok(());
+    };
+    if request.all_rights {
+        return Err(ApiError::Request("all_rights: cannot be combined with policies".to_owned()));
+    }
+    let Some(services) = &request.services else {
+        if state.supports(Feature::RegistrationByPolicy) {
+            return Ok(());
+        }
+        let why = "until all agents are upgraded, policies cannot limit what this token registers: \
+                   list the services of an edge with --service, or finish the upgrade";
+        return Err(ApiError::Conflict(why.to_owned()));
+    };
+    match services.iter().find(|name| !acl.policies_register(policies, name)) {
+        Some(name) => Err(ApiError::Request(format!(
+            "services: the policies do not let this token register {name}: add the rule \
+             `service {name:?} {{ policy = \"write\" }}` to one of them"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the services to which the request limits the token, if it does.
@@ -215,6 +252,7 @@ fn describe(
     JoinTokenSummary {
         policies: policies.map(name).collect(),
         services: state.token_services(row.def.id).cloned(),
+        registers_by_policy: state.token_registers_by_policy(row.def.id),
         members: members.into_iter().flatten().map(ToString::to_string).collect(),
         id: row.def.id.to_string(),
         name: state.token_name(row.def.id).map(ToString::to_string),
@@ -222,7 +260,7 @@ fn describe(
         expires_in_s: row.ends.map(|ends| ends.since(now).as_millis().div_ceil(1000) as u64),
         uses_left: row.left,
         offline: row.offline,
-        founding: state.identity().founding == Some(row.def.id),
+        founding: row.is_shared_offline() && state.identity().founding == Some(row.def.id),
     }
 }
 
@@ -240,8 +278,9 @@ pub(super) async fn retire(
     if state.token(id).is_none() {
         return Err(ApiError::NotFound(format!("there is no join token {id}")));
     }
-    let founding_key_ended = state.identity().founding == Some(id);
     cluster.decide(Command::TokenRetire(id)).await?;
+    let founding_key_ended =
+        state.identity().founding.is_some() && cluster.snapshot().identity().founding.is_none();
     tracing::info!(%id, founding_key_ended, "join token revoked");
     Ok(Json(RetireResponse { retired: id.to_string(), founding_key_ended }))
 }

@@ -1,5 +1,5 @@
-//! Data that approaches the quota, and agents that are too small for it. History is no problem,
-//! because it shrinks by itself.
+//! Data that approaches the quota, agents that are too small for it, and a useless backup. History
+//! is no problem, because it shrinks by itself.
 
 use remora_admin_api::{AgentStatus, Kind, Level, LimitedBy, Meter, Problem};
 use remora_model::limits::WARNING_PERCENT;
@@ -13,7 +13,7 @@ pub(super) const REPLICA_ADVICE: &str = "Give this agent more memory, or delete 
                                          with policies limits what an edge replicates.";
 
 pub(super) fn find(status: &AgentStatus) -> impl Iterator<Item = Problem> {
-    let own = [quota(status), replica(status)].into_iter().flatten();
+    let own = [quota(status), replica(status), outdated_backup(status)].into_iter().flatten();
     own.chain(small_servers(status)).chain(disks(status))
 }
 
@@ -70,6 +70,18 @@ fn replica(status: &AgentStatus) -> Option<Problem> {
     let (level, summary) = judge(meter, "replication will stop")?;
     let problem = Problem::new(level, Kind::Agent, "memory", summary);
     Some(Problem { advice: REPLICA_ADVICE.to_owned(), ..problem })
+}
+
+fn outdated_backup(status: &AgentStatus) -> Option<Problem> {
+    if !status.backup_outdated {
+        return None;
+    }
+    let summary = "the last one is from before the rotation of the agents' CA, so it cannot \
+                   continue this cluster";
+    Some(Problem {
+        advice: "Save a new backup with `remora snapshot save`.".to_owned(),
+        ..Problem::new(Level::Warning, Kind::Cluster, "backup", summary.to_owned())
+    })
 }
 
 fn disks(status: &AgentStatus) -> impl Iterator<Item = Problem> {

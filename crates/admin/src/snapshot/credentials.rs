@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use remora_access::{ANONYMOUS, AclToken, DefaultPolicy, Grants, MANAGEMENT, User};
+use remora_access::{ANONYMOUS, AclToken, Grants, MANAGEMENT, User};
 use remora_admin_api::{AffectedClient, Names};
 use remora_state::State;
 
@@ -170,11 +170,7 @@ fn regained_right(current: &BTreeSet<String>, restored: &BTreeSet<String>) -> Op
 /// Returns the clients whose credentials end or get other rights.
 pub(super) fn affected(before: &State, after: &State) -> Vec<AffectedClient> {
     let mut affected = BTreeSet::new();
-    let denies = |state: &State| {
-        let acl = state.acl();
-        acl.enabled() && acl.switch().default == DefaultPolicy::Deny
-    };
-    if denies(after) && !denies(before)
+    if after.acl().denies_by_default() && !before.acl().denies_by_default()
         || after.accounts().enabled() && !before.accounts().enabled()
     {
         let effect = "are denied what no rule allows, and their lookups may be empty";

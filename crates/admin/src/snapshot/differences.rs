@@ -79,6 +79,14 @@ pub(super) fn kept_settings(transition: &Transition) -> impl Iterator<Item = Str
         .map(|((name, kept), (_, saved))| format!("{name}: {kept}, but {saved} in the backup"))
 }
 
+/// Says so if the cluster keeps ACLs or users that differ from those of the backup.
+pub(super) fn kept_access(transition: &Transition) -> Option<String> {
+    let Transition { before, after, backup } = transition;
+    let is_kept = after.has_same_access(before) && !before.has_same_access(backup);
+    let text = "tokens, policies, roles and etcd's users: --with-access restores them too";
+    is_kept.then(|| text.to_owned())
+}
+
 pub(super) fn key_name(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }

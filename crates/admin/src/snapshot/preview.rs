@@ -9,6 +9,7 @@ use axum::response::Response;
 use serde::Deserialize;
 
 use remora_admin_api::{KeyRead, RestoreSummary};
+use remora_cluster::RestoreOptions;
 use remora_model::NodeId;
 
 use super::upload::Transition;
@@ -20,6 +21,7 @@ use crate::{AdminState, json};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Params {
+    with_access: Option<String>,
     allow_open: Option<String>,
     /// Previews the restore of only the keys with this prefix.
     prefix: Option<String>,
@@ -36,10 +38,19 @@ pub async fn show(
 ) -> Result<Response> {
     let permit = admit(&parts, limiter)?;
     let reads = key_reads(&parts, &scheduler).await?;
-    let allow_open = matches!(params.allow_open.as_deref(), Some("" | "true"));
-    let summary = Transition::with_upload(&parts, body, allow_open, move |transition| {
+    let is_set = |value: &Option<String>| matches!(value.as_deref(), Some("" | "true"));
+    let options = RestoreOptions {
+        with_access: is_set(&params.with_access),
+        allow_open: is_set(&params.allow_open),
+    };
+    let summary = Transition::with_upload(&parts, body, options, move |transition| {
         // The work continues if the client disconnects, and so must the limit on it.
         let _permit = permit;
+        if params.prefix.is_none() {
+            let checked =
+                options.check_level(&transition.before, transition.backup.identity().cluster);
+            checked.map_err(|refusal| ApiError::Request(refusal.to_string()))?;
+        }
         summarize(&transition, params.prefix.as_deref(), &reads)
     });
     Ok(json(&summary.await?))
@@ -75,6 +86,7 @@ pub(super) fn summarize(
     if prefix.is_none() {
         summary.changes.extend(differences::besides_keys(before, after));
         summary.kept.extend(differences::kept_settings(transition));
+        summary.kept.extend(differences::kept_access(transition));
         summary.affected.extend(credentials::affected(before, after));
         summary.affected.extend(affected::other_clients(before, after));
         if !transition.is_foreign() {

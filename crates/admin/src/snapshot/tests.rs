@@ -28,7 +28,13 @@ fn put(key: &str, value: &[u8], lease: i64) -> Command {
 }
 
 fn transition(cluster: &Cluster, backup: &Arc<State>) -> Transition {
-    Transition::new(cluster.snapshot(), State::clone(backup), &Safeguards::default()).unwrap()
+    Transition::new(
+        cluster.snapshot(),
+        State::clone(backup),
+        &Safeguards::default(),
+        remora_state::AccessAfterRestore::Backup,
+    )
+    .unwrap()
 }
 
 fn summary(cluster: &Cluster, backup: &Arc<State>, prefix: Option<&str>) -> RestoreSummary {

@@ -7,12 +7,12 @@ use axum::body::Body;
 use futures::StreamExt as _;
 use http::StatusCode;
 
-use remora_cluster::{Consistency, TrailerStripper, unpack_upload};
+use remora_cluster::{Consistency, RestoreOptions, TrailerStripper, unpack_upload};
 use remora_http::pieces;
 use remora_lifecycle::memory::{self, Pressure};
 use remora_lifecycle::run_blocking;
 use remora_model::limits;
-use remora_state::{BackupReader, Safeguards, State};
+use remora_state::{AccessAfterRestore, BackupReader, Safeguards, State};
 
 use crate::AdminParts;
 use crate::cluster::{ApiError, Result};
@@ -32,8 +32,9 @@ impl Transition {
         before: Arc<State>,
         backup: State,
         safeguards: &Safeguards,
+        access: AccessAfterRestore,
     ) -> Result<Transition> {
-        let after = before.preview_restore(backup.clone(), safeguards);
+        let after = before.preview_restore(backup.clone(), safeguards, access);
         let after = after.map_err(invalid)?;
         Ok(Transition { before, after, backup })
     }
@@ -48,14 +49,16 @@ impl Transition {
     pub(super) async fn with_upload<T: Send + 'static>(
         parts: &AdminParts,
         body: Body,
-        allow_open: bool,
+        options: RestoreOptions,
         work: impl FnOnce(Transition) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let backup = read_backup(body, &parts.cluster.snapshot()).await?;
         let before = parts.cluster.read(Consistency::Linearizable).await?;
-        let safeguards = Safeguards { allow_open, ..parts.cluster.safeguards() };
-        let result =
-            run_blocking(move || Transition::new(before, backup, &safeguards).and_then(work));
+        let safeguards =
+            Safeguards { allow_open: options.allow_open, ..parts.cluster.safeguards() };
+        let result = run_blocking(move || {
+            Transition::new(before, backup, &safeguards, options.access()).and_then(work)
+        });
         result.await.map_err(|error| ApiError::Failed(error.to_string()))?
     }
 }

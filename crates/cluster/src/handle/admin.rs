@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use remora_model::{ClusterTime, Feature, Member, NodeId, NodeName, Role};
 use remora_state::names::NameCommand;
-use remora_state::{Command, Outcome};
+use remora_state::{Command, Outcome, State};
 
-use super::Cluster;
+use super::{Cluster, Consistency};
+use crate::peer::error::ReadError;
 use crate::peer::messages::admin::AdminRequest;
 use crate::server::leader::admin::AdminError;
 
@@ -17,6 +18,16 @@ impl Cluster {
         match self.backend_slot.backend() {
             Some(backend) if backend.edge().is_none() => Ok(()),
             _ => Err(AdminError::not_server(&self.snapshot())),
+        }
+    }
+
+    /// Returns the state that must authorize an operator's request before [`Cluster::decide`] or
+    /// [`Cluster::admin_request`], which check no caller. It has every revocation that the leader has
+    /// acknowledged. An agent that is no server returns its own state, because it refers the request.
+    pub async fn read_for_change(&self) -> Result<Arc<State>, ReadError> {
+        match self.require_server() {
+            Ok(()) => self.read(Consistency::Linearizable).await,
+            Err(_) => Ok(self.snapshot()),
         }
     }
 

@@ -9,8 +9,8 @@ use futures::{Stream, StreamExt as _};
 use remora_lifecycle::{rng, run_blocking};
 use remora_model::{Feature, Revision, limits};
 use remora_state::{
-    BackupError, BackupReader, Command, CommandRejected, Outcome, Replacement, ReplacementSource,
-    Safeguards,
+    AccessAfterRestore, BackupError, BackupReader, Command, CommandRejected, Outcome, Replacement,
+    ReplacementSource, Safeguards, State,
 };
 
 use super::etcd_trailer::TrailerStripper;
@@ -38,8 +38,36 @@ pub enum RestoreError {
 /// What the operator allows a restore to do.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// The backup may disable access control that the server's config doesn't ask for.
+    /// The cluster gets the ACLs and users of its own backup, even those that it has revoked since.
+    pub with_access: bool,
+    /// Like `with_access`, and the backup may disable access control that the server's config
+    /// doesn't ask for.
     pub allow_open: bool,
+}
+
+impl RestoreOptions {
+    pub fn access(self) -> AccessAfterRestore {
+        if self.with_access || self.allow_open {
+            AccessAfterRestore::Backup
+        } else {
+            AccessAfterRestore::Current
+        }
+    }
+
+    /// Fails if the restore of a backup of `cluster` must keep access control, but cannot yet.
+    pub fn check_level(self, state: &State, cluster: u128) -> Result<(), CommandRejected> {
+        let has_access_control = !(state.acl().is_untouched() && state.accounts().are_untouched());
+        if state.supports(Feature::RestoreKeepsAccess)
+            || self.access() == AccessAfterRestore::Backup
+            || cluster != state.identity().cluster
+            || !has_access_control
+        {
+            return Ok(());
+        }
+        let why = "until all agents are upgraded, a restore of everything also brings back revoked \
+                   tokens and users: add --with-access to accept that, or use --keys-only";
+        Err(CommandRejected::Restore(why.to_owned()))
+    }
 }
 
 /// The result of a restore.
@@ -90,8 +118,8 @@ impl Cluster {
                 }
             };
             if let Err(error) = pushed {
-                let is_uploading = restoring.upload.offset > 0
-                    && matches!(error, RestoreError::Refused(CommandRejected::Restore(_)));
+                let is_uploading =
+                    matches!(error, RestoreError::Refused(CommandRejected::Restore(_)));
                 restoring.upload.discard().await;
                 // A client that is still sending would lose the response.
                 while is_uploading && pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
@@ -170,9 +198,15 @@ impl RestoreSession<'_> {
         let lineage = self.lineage;
         let allow_open = self.options.allow_open;
         let safeguards = Safeguards { allow_open, ..self.cluster.safeguards() };
-        let replacement =
-            Replacement { source: ReplacementSource::Backup(id), lineage, safeguards };
         let level = self.cluster.snapshot().identity().level;
+        let source = match self.options.access() {
+            AccessAfterRestore::Current if level >= Feature::RestoreKeepsAccess.level() => {
+                ReplacementSource::BackupData(id)
+            }
+            // At a lower level, `check_level` has made sure that this revives nothing unasked.
+            _ => ReplacementSource::Backup(id),
+        };
+        let replacement = Replacement { source, lineage, safeguards };
         let command = if level >= Feature::Replace.level() {
             Command::Replace(Box::new(replacement))
         } else {
@@ -205,7 +239,12 @@ impl RestoreSession<'_> {
         let bytes: Bytes = self.gathered.split().freeze();
         if self.upload.offset == 0 {
             // Data that is not a backup is rejected before it enters the log.
-            BackupReader::for_restore(&self.cluster.snapshot()).push(&bytes)?;
+            let state = self.cluster.snapshot();
+            let mut reader = BackupReader::for_restore(&state);
+            reader.push(&bytes)?;
+            if let Some(head) = reader.head() {
+                self.options.check_level(&state, head.cluster)?;
+            }
             if bytes.is_empty() {
                 return Err(BackupError::Short(0).into());
             }

@@ -67,6 +67,7 @@ impl Cluster {
         Box::pin(async move {
             let (server, state) = self.read_for_rotation().await?;
             server.credentials.check_rotatable().map_err(refused)?;
+            check_removed_servers(&state)?;
             let authority = server.credentials.authority();
             let authority =
                 authority.ok_or_else(|| refused("this cluster uses no certificates"))?;
@@ -93,6 +94,7 @@ impl Cluster {
         Box::pin(async move {
             let (server, state) = self.read_for_rotation().await?;
             if let Some(root) = state.rotation().next_root() {
+                check_removed_servers(&state)?;
                 if !force {
                     check_harmless(&UnmovedAgent::all_of(&state))?;
                 }
@@ -132,6 +134,17 @@ impl Cluster {
 
 fn refused(why: impl std::fmt::Display) -> AdminError {
     AdminError::Refused(why.to_string())
+}
+
+/// A server that joins gets the key of the new CA, which would undo the rotation.
+fn check_removed_servers(state: &State) -> Result<(), AdminError> {
+    let Some((server, token)) = state.token_of_removed_server() else { return Ok(()) };
+    Err(refused(format!(
+        "the removed server {server} may have the join token {token}, with which it could join again \
+         and get the new key. Give new tokens to the agents that use this one, or an offline token \
+         that was created with it, and run `remora join-token retire {token}`. If you trust that \
+         host, run `remora revoke --undo {server}` instead"
+    )))
 }
 
 /// Leaves the servers to the command, which rejects them also with `--force`.

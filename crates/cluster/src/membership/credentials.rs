@@ -18,10 +18,11 @@ use tokio::time::Instant;
 
 use remora_identity::{
     AgentCertificate, BootstrapAuthority, CertificateAuthority, DataDir, Holder, Identity,
-    IdentityError, JoinToken, Key, Lifetimes, LocalMember, Trust, is_due, verify_chain,
+    IdentityError, JoinToken, Key, Lifetimes, LocalMember, PublicToken, Trust, is_due,
+    verify_chain,
 };
 use remora_lifecycle::rng;
-use remora_model::{Digest, NodeId, Role};
+use remora_model::{Digest, NodeId, Role, TokenId};
 use remora_replica::Replica;
 use remora_rpc::{LocalCertificate, Peer, PeerAuthenticator};
 use remora_state::TokenDef;
@@ -327,21 +328,33 @@ impl AgentCredentials {
         self.reported_removed_by.send_replace(BTreeSet::new());
     }
 
-    /// Returns the trust settings for a cluster that this agent bootstraps.
-    pub fn bootstrap_trust(&self) -> Result<remora_state::Trust, IdentityError> {
-        let offline_tokens = match self.token() {
-            Some(token) => {
-                token.offline_tokens().map_err(|error| IdentityError::Crypto(error.to_string()))?
-            }
-            None => None,
+    /// Returns the trust settings for a cluster that this agent bootstraps. If each of the first
+    /// servers has its own token, it also returns that of this one.
+    pub fn bootstrap_trust(
+        &self,
+        first_servers: &[PublicToken],
+    ) -> Result<(remora_state::Trust, Option<TokenId>), IdentityError> {
+        let def = |role, token: &PublicToken| TokenDef {
+            id: token.id,
+            role,
+            public: Bytes::copy_from_slice(&token.key),
         };
-        let mut offline = Vec::new();
-        for token in offline_tokens.iter().flat_map(|tokens| tokens.all()) {
-            let public = Bytes::copy_from_slice(token.key()?.public());
-            offline.push(TokenDef { id: token.id(), role: token.role(), public });
-        }
         let root = self.held.lock().authority.as_ref().map(|authority| authority.root());
-        Ok(remora_state::Trust { root, offline })
+        let mut trust = remora_state::Trust { root, offline: Vec::new() };
+        let Some(own) = self.token() else { return Ok((trust, None)) };
+        if let Some(tokens) = own.offline_tokens()? {
+            for token in tokens.all() {
+                trust.offline.push(def(token.role(), &token.public()?));
+            }
+            return Ok((trust, None));
+        }
+        if !self.may_bootstrap()? {
+            return Ok((trust, None));
+        }
+        trust.offline.push(def(Role::Server, &own.public()?));
+        let others = first_servers.iter().filter(|other| other.id != own.id());
+        trust.offline.extend(others.map(|other| def(Role::Server, other)));
+        Ok((trust, Some(own.id())))
     }
 
     /// Returns a certificate signing request for this agent's key, and the key's X.509 public key

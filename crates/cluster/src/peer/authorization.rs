@@ -312,6 +312,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         // The caller checks the inner command instead. A nested wrapper is rejected.
         Command::OnBehalfOf(_) => CommandPermission::Leader,
         Command::UpdateMember { id, .. }
+        | Command::Slot(id, _)
         | Command::Rotation(RotationCommand::Move(id, _))
         | Command::Name(
             NameCommand::Claim { id, .. }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use serde::Deserialize;
 
 use remora_access::AclCommand;
-use remora_identity::{JoinToken, Lifetimes, SealingKey};
+use remora_identity::{JoinToken, Lifetimes, PublicToken, SealingKey};
 use remora_lifecycle::disk::{Disk, RealDisk};
 use remora_model::{Digest, NodeName, Role, limits};
 use remora_net::{PeerNetwork, Tcp};
@@ -61,6 +61,8 @@ pub struct Config {
     /// Token for joining as a new agent. One made offline also allows the agent to bootstrap the
     /// cluster.
     pub token: Option<JoinToken>,
+    /// The tokens that a cluster knows from the start, if this agent bootstraps it with one of them.
+    pub first_servers: Vec<PublicToken>,
     /// Takes the place of `token` for an edge.
     pub login: Option<JoinLogin>,
     /// This agent's URLs in etcd's member list.
@@ -188,6 +190,7 @@ impl Config {
             join: Vec::new(),
             max_extent: Extent::All,
             expect: 1,
+            first_servers: Vec::new(),
             token: None,
             login: None,
             client_urls: Vec::new(),

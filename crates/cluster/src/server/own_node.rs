@@ -6,8 +6,8 @@
 //! without memory for the catalog does: its own node, and the ACLs that authorize registrations.
 //!
 //! That view serves what concerns the server's own node: registration, the drain, Consul's routes
-//! of the agent, and the node's secret. Requests under `/admin/` are also authorized by it, because
-//! its ACLs are complete and newer. Raft and all lookups stay on the server's real state.
+//! of the agent, and the node's secret. Its ACLs and users are complete and newer, so they
+//! judge every request. Raft and the data of all lookups stay on the server's real state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +85,7 @@ async fn follow_leader(
         && let Some(frame) = stream.next_within(applier.silence()).await?
     {
         applier.take(frame)?;
+        server.replica.follow_access(server.own_node.snapshot());
     }
     Ok(())
 }

@@ -23,7 +23,8 @@ pub async fn compare(server: &Server, member: NodeId, token: TokenId) -> PeerRes
         return PeerResponse::NotYet;
     }
     let is_equal = as_set(state.token_policies(token)) == as_set(state.policies_of(member))
-        && as_set(state.token_services(token)) == as_set(state.member_services(member));
+        && as_set(state.token_services(token)) == as_set(state.member_services(member))
+        && state.token_registers_by_policy(token) == state.registers_by_policy(member);
     // The tables of `join-token list` and `agent-ca status` show who holds which token.
     let is_unrecorded =
         state.supports(Feature::NamedTokens) && state.token_of(member) != Some(token);

@@ -6,7 +6,7 @@ use remora_identity::LocalMember;
 use remora_lifecycle::rng;
 use remora_model::Role;
 use remora_replica::Writer;
-use remora_state::{CloseOn, ClusterBootstrap, Command, Effect, Outcome};
+use remora_state::{Admission, CloseOn, ClusterBootstrap, Command, Effect, Outcome};
 
 use super::Startup;
 use super::bootstrap_wait;
@@ -119,12 +119,13 @@ impl Startup {
     async fn begin_cluster(&self, server: &Server) -> Result<(), ClusterError> {
         let failed = |why: String| ClusterError::Bootstrap(why);
         server.raft.bootstrap().await.map_err(|error| failed(error.to_string()))?;
+        let (trust, token) = self.agent_credentials.bootstrap_trust(&self.config.first_servers)?;
         let founding = ClusterBootstrap {
             cluster: server.me.cluster,
             lineage: rng::random(),
             settings: self.config.settings.clone(),
-            founder: self.config.admission(Role::Server, rng::random()),
-            trust: self.agent_credentials.bootstrap_trust()?,
+            founder: Admission { token, ..self.config.admission(Role::Server, rng::random()) },
+            trust,
             acl: self.config.acl.clone().map(Box::new),
         };
         let command = match server.initial_access.clone() {

@@ -57,6 +57,7 @@ pub async fn force_leave(call: ConsulRequest<'_>) -> HttpResult {
     if lives {
         return Ok(response::empty(StatusCode::OK));
     }
+    call.confirm_operator().await?;
     let prune = call.params.has("prune");
     if member.role == Role::Server {
         cluster.admin_request(AdminRequest::RemoveServer(member.id)).await.map_err(failed)?;

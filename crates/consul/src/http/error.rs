@@ -189,7 +189,8 @@ impl From<CommandRejected> for ConsulError {
             }
             CommandRejected::UnprivilegedLimit => ConsulError::busy(refusal.to_string()),
             CommandRejected::Denied(denied) => denied.into(),
-            CommandRejected::ServiceNotAllowed { .. } => {
+            CommandRejected::ServiceNotAllowed { .. }
+            | CommandRejected::ServiceNotWritable { .. } => {
                 ConsulError::new(StatusCode::FORBIDDEN, refusal.to_string())
             }
             CommandRejected::Acl(error @ AclError::Bootstrapped(_)) => {

@@ -139,6 +139,12 @@ impl ConsulRequest<'_> {
         Ok(())
     }
 
+    /// Checks again that the caller may change the servers and members, now by the leader's ACLs.
+    pub async fn confirm_operator(&self) -> Result<(), ConsulError> {
+        let state = self.frontend.cluster.read_for_change().await?;
+        self.may(&state, RequiredPermission::Rule(Resource::Operator, "", Level::Write))
+    }
+
     /// Returns the caller's permissions in this state.
     pub fn authorizer<'a>(&'a self, state: &'a State) -> Result<Authorizer<'a>, ConsulError> {
         Ok(state.authorizer_or_anonymous(&self.requester.caller)?)

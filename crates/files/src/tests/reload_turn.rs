@@ -69,7 +69,7 @@ async fn agents_take_turns_for_a_slot() {
 async fn without_a_cluster_a_reload_does_without_a_slot() {
     let cluster = Cluster::outside(NodeName::new("n1").expect("a name"));
     let slots = Slots { lock: "remora/reload/app".to_owned(), count: 1 };
-    assert!(acquire(&cluster, &slots, |_| {}).await.is_none());
+    assert!(acquire(&cluster, &slots, |_| {}).await.unwrap().is_none());
 }
 
 #[tokio::test]

@@ -151,6 +151,15 @@ pub enum CommandRejected {
          (`remora force-leave {0}` removes a node that is gone)"
     )]
     NodeHasOtherServices(NodeName),
+    #[error(
+        "Permission denied: {agent} may not register the service {service:?}: the policies of its \
+         join token lack the rule `service {service:?} {{ policy = \"write\" }}`"
+    )]
+    ServiceNotWritable { agent: NodeName, service: Arc<str> },
+    #[error("the join token {token} admits only the server {server}")]
+    TokenOfServer { token: TokenId, server: Folded },
+    #[error("this agent waits for too many slots of reloads at once")]
+    TooManySlots,
 }
 
 impl From<RangeError> for CommandRejected {

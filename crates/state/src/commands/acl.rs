@@ -9,6 +9,7 @@ use remora_access::{
 use remora_model::{Index, limits};
 
 use super::change_set::ChangeSet;
+use super::service_limit;
 use crate::State;
 use crate::change::Change;
 use crate::command::{CommandRejected, Outcome};
@@ -37,6 +38,12 @@ pub(super) fn change(
     record_import(change_set, command)?;
     change_set.extend(changes.into_iter().map(Change::Acl));
     change_set.extend(secrets.into_iter().map(|(id, secret)| Change::Secret(id, secret)));
+    if matches!(
+        command,
+        AclCommand::PolicyPut(_) | AclCommand::PolicyDelete(_) | AclCommand::Enable { .. }
+    ) {
+        service_limit::remove_unwritable(change_set);
+    }
     Ok(row.map_or(Outcome::Done, Outcome::Acl))
 }
 

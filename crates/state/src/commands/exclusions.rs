@@ -1,7 +1,8 @@
 //! Keeps out the agents that an operator has removed. Their supervisor restarts them, with a join
 //! token that other agents still need.
 //!
-//! This guards against accidents. Whoever has a valid token can join under another name.
+//! An exclusion concerns one name. Whoever has a token that admits further agents can join under
+//! another, so the queries for such tokens are here too.
 
 use remora_model::{Folded, NodeId, NodeName, Role, TokenId, limits};
 
@@ -11,6 +12,7 @@ use crate::State;
 use crate::change::Change;
 use crate::claims::{Exclusion, NameChange};
 use crate::command::{Admission, CommandRejected, Outcome};
+use crate::rows::TokenRow;
 
 type Decision = Result<Outcome, CommandRejected>;
 
@@ -64,8 +66,45 @@ impl State {
         self.token(token).filter(|row| !row.is_spent(self.stamp)).map(|_| token)
     }
 
+    /// Returns a removed server that may hold a join token which admits servers under any name, and
+    /// that token. Only servers know this.
+    pub fn token_of_removed_server(&self) -> Option<(&Folded, TokenId)> {
+        let shared = self
+            .identity
+            .founding
+            .filter(|id| self.token(*id).is_some_and(TokenRow::is_shared_offline));
+        let mut removed = self.names.exclusions.iter().filter(|(_, row)| row.server.is_some());
+        removed.find_map(|(name, _)| {
+            let own = self.names.former_servers.get(name).map(|(_, token)| *token);
+            let row = self.token(own.or(shared)?)?;
+            self.admits_any_server(row).then_some((name, row.def.id))
+        })
+    }
+
+    fn admits_any_server(&self, token: &TokenRow) -> bool {
+        token.def.role == Role::Server
+            && !token.is_spent(self.stamp)
+            && !self.names.token_servers.contains_key(&token.def.id)
+    }
+
+    /// Returns the join tokens that admit several servers, or edges or relays that may read or
+    /// register anything. Only servers know them.
+    pub fn unlimited_tokens(&self) -> impl Iterator<Item = &TokenRow> {
+        self.tokens().filter(|row| {
+            let id = row.def.id;
+            if row.def.role == Role::Server {
+                return self.admits_any_server(row) && row.left != Some(1);
+            }
+            let limits_services =
+                self.token_services(id).is_some() || self.token_registers_by_policy(id);
+            let is_limited = self.token_policies(id).is_some() && limits_services;
+            !is_limited && !row.is_spent(self.stamp)
+        })
+    }
+
     /// Fails if the name is excluded, unless an operator has evidently prepared this join: with a
-    /// token that is newer than the removal, or by giving a server an empty data directory.
+    /// token that is newer than the removal, or by giving a server an empty data directory. The latter
+    /// does not count with a token that was made for the removed server, which its host still has.
     /// `former` is the server whose data directory the agent has.
     pub fn check_exclusion(
         &self,
@@ -74,7 +113,9 @@ impl State {
     ) -> Result<(), CommandRejected> {
         let Some(row) = self.names.exclusions.get(&admission.name.folded()) else { return Ok(()) };
         let created = admission.token.and_then(|token| self.names.token_indexes.get(&token));
+        let is_bound = admission.token.is_some_and(|id| self.names.token_servers.contains_key(&id));
         let is_new_server = admission.role == Role::Server
+            && !is_bound
             && row.server.is_some()
             && (former.is_none() || former > row.server);
         if is_new_server || created > Some(&row.index) {

@@ -10,7 +10,7 @@ use super::service_limit;
 use crate::State;
 use crate::change::Change;
 use crate::claims::NameChange;
-use crate::command::{Admission, CommandRejected, Outcome, TokenPut, Trust};
+use crate::command::{Admission, ClusterBootstrap, CommandRejected, Outcome, TokenPut, Trust};
 use crate::names::NamedTokenPut;
 use crate::rows::TokenRow;
 
@@ -19,10 +19,22 @@ pub(super) fn founding(trust: &Trust) -> Option<TokenId> {
     trust.offline.iter().find(|token| token.role == Role::Server).map(|token| token.id)
 }
 
-pub(super) fn add_offline(change_set: &mut ChangeSet<'_>, trust: &Trust) {
+/// Adds the tokens that were created before the cluster. If the founder names one as its own, each
+/// is that of one server. Otherwise any number of agents share them.
+pub(super) fn add_offline(
+    change_set: &mut ChangeSet<'_>,
+    bootstrap: &ClusterBootstrap,
+    founder_id: NodeId,
+) {
+    let ClusterBootstrap { founder, trust, .. } = bootstrap;
+    let own = founder.token.filter(|_| founder.level >= Feature::ServerTokens.level());
     for def in &trust.offline {
-        let row = TokenRow { def: def.clone(), ends: None, left: None, offline: true };
+        let left = own.map(|own| u64::from(def.id != own));
+        let row = TokenRow { def: def.clone(), ends: None, left, offline: true };
         change_set.push(Change::Token(def.id, Some(row)));
+    }
+    if own.is_some() {
+        change_set.push(Change::Name(NameChange::MemberToken(founder_id, own)));
     }
 }
 
@@ -59,6 +71,11 @@ impl TokenRow {
     /// Returns true if the token has expired or is used up.
     pub fn is_spent(&self, now: ClusterTime) -> bool {
         self.left == Some(0) || self.ends.is_some_and(|ends| ends <= now)
+    }
+
+    /// Returns true for a token of `remora join-token --offline`, which is never spent.
+    pub fn is_shared_offline(&self) -> bool {
+        self.offline && self.left.is_none()
     }
 }
 
@@ -111,6 +128,12 @@ pub(super) fn put_named(
         change_set.push(Change::Name(NameChange::TokenName(token.def.id, name.clone())));
     }
     let base = change_set.base();
+    if policies.is_some() && base.supports(Feature::RegistrationByPolicy) {
+        change_set.push(Change::Name(NameChange::TokenRegistersByPolicy(token.def.id)));
+    }
+    if let Some(server) = server.clone().filter(|_| base.supports(Feature::ServerTokens)) {
+        change_set.push(Change::Name(NameChange::TokenServer(token.def.id, server)));
+    }
     let member = server.as_ref().and_then(|name| base.member_named(name.as_str()));
     if let Some(member) = member.filter(|member| member.role == Role::Server) {
         if token.def.role != Role::Server {
@@ -127,11 +150,8 @@ pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
     let base = change_set.base();
     let Some(server) = base.member(id).filter(|member| member.role == Role::Server) else { return };
     let token = base.token_of(id).and_then(|token| base.token(token));
-    // An offline token is never spent.
-    let Some(token) = token.filter(|row| !row.offline && base.supports(Feature::ReturningServers))
-    else {
-        return;
-    };
+    let token = token.filter(|row| !row.is_shared_offline());
+    let Some(token) = token.filter(|_| base.supports(Feature::ReturningServers)) else { return };
     let former = &base.names.former_servers;
     if former.len() >= limits::JOIN_TOKENS
         && let Some((oldest, _)) = former.iter().min_by_key(|(_, (id, _))| *id)
@@ -158,6 +178,10 @@ pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, token: TokenId) {
     if base.member_policies.get(&id) != policies {
         change_set.push(Change::MemberPolicies(id, policies.cloned()));
     }
+    let by_policy = base.token_registers_by_policy(token);
+    if base.registers_by_policy(id) != by_policy {
+        change_set.push(Change::Name(NameChange::MemberRegistersByPolicy(id, by_policy)));
+    }
     let is_recorded = base.token_of(id) == Some(token);
     if base.supports(Feature::MemberTokens) && !is_recorded {
         change_set.push(Change::Name(NameChange::MemberToken(id, Some(token))));
@@ -169,6 +193,9 @@ pub(super) fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
     if change_set.state().member_policies.contains_key(&id) {
         change_set.push(Change::MemberPolicies(id, None));
     }
+    if change_set.state().registers_by_policy(id) {
+        change_set.push(Change::Name(NameChange::MemberRegistersByPolicy(id, false)));
+    }
     if change_set.state().token_of(id).is_some() {
         change_set.push(Change::Name(NameChange::MemberToken(id, None)));
     }
@@ -179,36 +206,48 @@ pub(super) fn retire(
     id: TokenId,
 ) -> Result<Outcome, CommandRejected> {
     let state = change_set.state();
-    if !state.tokens.contains_key(&id) {
-        return Err(CommandRejected::NoToken(id));
-    }
+    let row = state.tokens.get(&id).ok_or(CommandRejected::NoToken(id))?;
     if state.identity.founding != Some(id) {
-        let has_policies = state.token_policies.contains_key(&id);
-        let has_services = state.token_services(id).is_some();
-        let is_tracked = state.names.tracked_tokens.contains(&id);
-        change_set.push(Change::Token(id, None));
-        if is_tracked {
-            change_set.push(Change::Name(NameChange::TokenTracked(id, false)));
-        }
-        if has_services {
-            change_set.push(Change::Name(NameChange::TokenServices(id, None)));
-        }
-        if has_policies {
-            change_set.push(Change::TokenPolicies(id, None));
-        }
-        for (name, (_, token)) in &change_set.base().names.former_servers {
-            if *token == id {
-                change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
-            }
-        }
+        delete(change_set, id);
         return Ok(Outcome::Done);
     }
-    // Agents with the other offline tokens verify the cluster by the bootstrap key, so these tokens
-    // are useless without it.
+    let is_shared = row.is_shared_offline();
     let offline: Vec<TokenId> =
         state.tokens.values().filter(|row| row.offline).map(|row| row.def.id).collect();
-    change_set.extend(offline.into_iter().map(|id| Change::Token(id, None)));
-    change_identity(change_set, |identity| identity.founding = None)
+    // Agents with offline tokens verify the cluster by the bootstrap key.
+    let successor = if is_shared {
+        // The other tokens are derived from this one, and end with it and its key.
+        change_set.extend(offline.into_iter().map(|id| Change::Token(id, None)));
+        None
+    } else {
+        // The other first servers have their own tokens, and need the key as long as those last.
+        delete(change_set, id);
+        offline.into_iter().find(|other| *other != id)
+    };
+    change_identity(change_set, |identity| identity.founding = successor)
+}
+
+/// Deletes a token with all its rows.
+fn delete(change_set: &mut ChangeSet<'_>, id: TokenId) {
+    let state = change_set.state();
+    let has_policies = state.token_policies.contains_key(&id);
+    let has_services = state.token_services(id).is_some();
+    let is_tracked = state.names.tracked_tokens.contains(&id);
+    change_set.push(Change::Token(id, None));
+    if is_tracked {
+        change_set.push(Change::Name(NameChange::TokenTracked(id, false)));
+    }
+    if has_services {
+        change_set.push(Change::Name(NameChange::TokenServices(id, None)));
+    }
+    if has_policies {
+        change_set.push(Change::TokenPolicies(id, None));
+    }
+    for (name, (_, token)) in &change_set.base().names.former_servers {
+        if *token == id {
+            change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
+        }
+    }
 }
 
 /// Checks that the agent may join with its token, and counts the use. `known` is the member with
@@ -225,6 +264,11 @@ pub(super) fn check(
     let row = change_set.state().tokens.get(&id).cloned().ok_or(CommandRejected::NoToken(id))?;
     if !admits(row.def.role, admission.role) {
         return Err(CommandRejected::TokenRole { token: row.def.role, asked: admission.role });
+    }
+    if let Some(server) = change_set.base().names.token_servers.get(&id)
+        && (admission.role != Role::Server || admission.name.folded() != *server)
+    {
+        return Err(CommandRejected::TokenOfServer { token: id, server: server.clone() });
     }
     if is_returning(change_set.state(), admission, &row, known) {
         return Ok(());

@@ -35,7 +35,7 @@ pub(super) fn bootstrap(
         founding: join_tokens::founding(&founding.trust),
         restored: 0,
     }));
-    join_tokens::add_offline(change_set, &founding.trust);
+    join_tokens::add_offline(change_set, founding, FIRST_MEMBER);
     change_set.push(Change::Member(FIRST_MEMBER, Some(member(FIRST_MEMBER, &founding.founder))));
     if let Some(command) = &founding.acl {
         acl::change(change_set, command)?;
@@ -77,10 +77,10 @@ pub(super) fn add(
     if let Some(JoinGrant { policies, services }) = grant {
         join_tokens::forget(change_set, id);
         change_set.push(Change::MemberPolicies(id, Some(policies.clone())));
-        service_limit::give(change_set, id, admission, Some(services));
+        service_limit::give(change_set, id, Some(services));
     } else if let Some(token) = admission.token {
         join_tokens::give(change_set, id, token);
-        service_limit::give(change_set, id, admission, change_set.base().token_services(token));
+        service_limit::give(change_set, id, change_set.base().token_services(token));
     }
     Ok(Outcome::Admitted { id, cluster: change_set.state().identity.cluster })
 }

@@ -14,6 +14,7 @@ use crate::change::Change;
 use crate::claims::{CHALLENGE_TIMEOUT, Challenge, NameChange, NameClaim, Rival};
 use crate::command::{Admission, CatalogOp, CommandRejected, Outcome};
 use crate::names::{JoinGrant, LONG_PRESENCE_TTL, NameCommand};
+use crate::service_limit::ServiceLimit;
 
 type Decision = Result<Outcome, CommandRejected>;
 
@@ -74,9 +75,11 @@ fn join(
         return Ok(admitted);
     }
     // Not the new state: there, admission has removed the instances that the token does not allow.
-    let services = admission.token.and_then(|token| base.token_services(token));
-    let services = grant.map(|grant| &grant.services).or(services);
-    base.check_not_external_for(admission.name.as_str(), services)?;
+    let limit = match grant {
+        Some(grant) => ServiceLimit::of_names(&grant.services),
+        None => admission.token.map(|token| base.limit_of_token(token)).unwrap_or_default(),
+    };
+    base.check_not_external_for(admission.name.as_str(), limit)?;
     if grant.is_some() {
         base.check_no_host(admission.name.as_str())?;
     }
@@ -90,7 +93,7 @@ fn join(
     }
     // After the contest, which tells the servers of a conflict with a live holder.
     if grant.is_none() {
-        service_limit::check_replacement(base, holder, admission)?;
+        service_limit::check_replacement(base, holder, admission, limit)?;
     }
     forget(change_set, holder.id);
     Ok(admitted)

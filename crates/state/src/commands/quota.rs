@@ -44,6 +44,7 @@ fn is_write(command: &Command) -> bool {
         | Command::Compact(_)
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke(_)
+        | Command::Slot(..)
         | Command::SessionCreate(_)
         | Command::SessionDestroy(_) => true,
         Command::EtcdTxn(txn) => !txn.is_read_only(),

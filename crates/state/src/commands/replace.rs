@@ -11,12 +11,13 @@
 //! operator has set, the command is rejected and the current data stays.
 
 use super::change_set::ChangeSet;
-use super::{close, import, restore, sessions};
+use super::{close, import, restore, service_limit, sessions};
 use crate::State;
 use crate::apply_changes::edit;
 use crate::change::Change;
 use crate::command::{
-    Command, CommandRejected, Outcome, Proposal, Replacement, ReplacementSource, Safeguards,
+    AccessAfterRestore, Command, CommandRejected, Outcome, Proposal, Replacement,
+    ReplacementSource, Safeguards,
 };
 use crate::import_summary::ImportRejected;
 use crate::replacement::locks;
@@ -29,10 +30,10 @@ pub(super) fn replace(
     let base = change_set.base();
     match *source {
         ReplacementSource::Backup(id) => {
-            let backup = restore::read_staged(base, id)?;
-            let outcome = replace_by_backup(change_set, backup, *lineage, safeguards)?;
-            change_set.state().check_restored_size()?;
-            Ok(outcome)
+            replace_by_staged(change_set, id, replacement, AccessAfterRestore::Backup)
+        }
+        ReplacementSource::BackupData(id) => {
+            replace_by_staged(change_set, id, replacement, AccessAfterRestore::Current)
         }
         ReplacementSource::Etcd { id, force } => {
             import::import_etcd(change_set, id, *lineage, force, Some(safeguards))
@@ -48,17 +49,47 @@ pub(super) fn replace(
     }
 }
 
+fn replace_by_staged(
+    change_set: &mut ChangeSet<'_>,
+    id: u128,
+    replacement: &Replacement,
+    access: AccessAfterRestore,
+) -> Result<Outcome, CommandRejected> {
+    let Replacement { lineage, safeguards, .. } = replacement;
+    let backup = restore::read_staged(change_set.base(), id)?;
+    let outcome = replace_by_backup(change_set, backup, *lineage, safeguards, access)?;
+    change_set.state().check_restored_size()?;
+    Ok(outcome)
+}
+
 fn replace_by_backup(
     change_set: &mut ChangeSet<'_>,
     backup: State,
     lineage: u64,
     safeguards: &Safeguards,
+    access: AccessAfterRestore,
 ) -> Result<Outcome, CommandRejected> {
-    let backup = safeguards.prepare_backup(change_set.base(), backup);
-    let outcome = restore::apply_backup(change_set, &backup, lineage);
-    close::keep_closed(change_set, &safeguards.access)?;
-    close::add_missing(change_set, &safeguards.access)?;
+    let base = change_set.base();
+    let access =
+        if succeeds_access_of(base, &backup) { access } else { AccessAfterRestore::Backup };
+    let backup = safeguards.prepare_backup(base, backup);
+    let outcome = restore::apply_backup(change_set, &backup, lineage, access);
+    if access == AccessAfterRestore::Backup {
+        close::keep_closed(change_set, &safeguards.access)?;
+        close::add_missing(change_set, &safeguards.access)?;
+    }
+    service_limit::remove_unwritable(change_set);
     Ok(outcome)
+}
+
+/// Returns whether the cluster's access control has developed from that of the backup. It has not if
+/// another cluster saved the backup. Nor has it if the cluster was recovered from an older state and
+/// has not changed it since: the backup then has the later revocations.
+fn succeeds_access_of(base: &State, backup: &State) -> bool {
+    let version = |state: &State| (state.acl.switch().index, state.accounts.revision());
+    let (current, saved) = (version(base), version(backup));
+    let is_backup_newer = saved != current && saved.0 >= current.0 && saved.1 >= current.1;
+    backup.identity.cluster == base.identity.cluster && !is_backup_newer
 }
 
 impl State {
@@ -80,10 +111,11 @@ impl State {
         &self,
         backup: State,
         safeguards: &Safeguards,
+        access: AccessAfterRestore,
     ) -> Result<State, CommandRejected> {
         self.require_level(backup.identity.level)?;
         let mut change_set = ChangeSet::new(self, self.applied, self.stamp);
-        replace_by_backup(&mut change_set, backup, self.identity.lineage, safeguards)?;
+        replace_by_backup(&mut change_set, backup, self.identity.lineage, safeguards, access)?;
         sessions::end_invalidated(&mut change_set);
         let mut restored = self.clone();
         restored.apply_changes(&change_set.finish());

@@ -14,7 +14,7 @@ use super::change_set::ChangeSet;
 use super::{acl, auth, members, node_ids, sessions};
 use crate::State;
 use crate::change::Change;
-use crate::command::{CommandRejected, Outcome};
+use crate::command::{AccessAfterRestore, CommandRejected, Outcome};
 use crate::rows::{ID_GAP, Key, LockDelay, Piece, SessionRow};
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no
@@ -64,7 +64,7 @@ pub(super) fn restore(
     lineage: u64,
 ) -> Result<Outcome, CommandRejected> {
     let backup = read_staged(change_set.base(), id)?;
-    Ok(apply_backup(change_set, &backup, lineage))
+    Ok(apply_backup(change_set, &backup, lineage, AccessAfterRestore::Backup))
 }
 
 pub(super) fn read_staged(base: &State, id: u128) -> Result<State, CommandRejected> {
@@ -83,6 +83,7 @@ pub(super) fn apply_backup(
     change_set: &mut ChangeSet<'_>,
     backup: &State,
     lineage: u64,
+    access: AccessAfterRestore,
 ) -> Outcome {
     let base = change_set.base();
     let revision = base.revision.max(backup.revision) + 1;
@@ -91,8 +92,10 @@ pub(super) fn apply_backup(
     (identity.lineage, identity.restored) = (lineage, revision);
     change_set.push(Change::Identity(identity));
     keys(change_set, base, backup);
-    auth::restore(change_set, base, backup);
-    acl::restore(change_set, base, backup);
+    if access == AccessAfterRestore::Backup {
+        auth::restore(change_set, base, backup);
+        acl::restore(change_set, base, backup);
+    }
     catalog(change_set, base, backup);
     queries(change_set, base, backup);
     sessions(change_set, base, backup);

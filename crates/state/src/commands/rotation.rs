@@ -8,7 +8,9 @@ use super::change_set::{ChangeSet, change_identity};
 use crate::State;
 use crate::change::Change;
 use crate::command::{CommandRejected, Outcome};
-use crate::rotation::{MovedAgent, RotationChange, RotationCommand, RotationRejected};
+use crate::rotation::{
+    MovedAgent, OUTDATED_BACKUP, RotationChange, RotationCommand, RotationRejected,
+};
 
 type Decision = Result<Outcome, CommandRejected>;
 
@@ -66,6 +68,9 @@ fn finish(change_set: &mut ChangeSet<'_>, root: Digest) -> Decision {
     // A report of an earlier rotation would keep the connections of its agent open.
     for (id, _) in base.rotation.moved.iter().filter(|(_, report)| report.root != root) {
         forget(change_set, *id);
+    }
+    if base.supports(Feature::OutdatedBackup) && base.last_backup.is_some() {
+        change_set.push(Change::BackupSaved(OUTDATED_BACKUP));
     }
     change_set.push(Change::Rotation(RotationChange::NextRoot(None)));
     change_identity(change_set, |identity| identity.root = Some(root))

@@ -1,4 +1,4 @@
-//! Limits an edge to the services that its join token names.
+//! Enforces the [`ServiceLimit`] of agents.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use crate::change::Change;
 use crate::claims::{NameChange, ServiceNames};
 use crate::command::{Admission, CatalogOp, Command, CommandRejected, Outcome, TokenPut};
 use crate::rows::NodeDef;
+use crate::service_limit::ServiceLimit;
 
 /// Creates a join token with a limit.
 pub(super) fn put_token(
@@ -32,22 +33,32 @@ pub(super) fn put_token(
     Ok(outcome)
 }
 
-/// Gives a joining member its limit. Removes the instances of other services that an earlier agent
-/// has left on the node: the new one would control them.
-pub(super) fn give(
-    change_set: &mut ChangeSet<'_>,
-    id: NodeId,
-    admission: &Admission,
-    services: Option<&ServiceNames>,
-) {
+/// Gives a joining member its list of services, after it has got its policies. Removes the instances
+/// of other services that an earlier agent has left on the node: the new one would control them.
+pub(super) fn give(change_set: &mut ChangeSet<'_>, id: NodeId, services: Option<&ServiceNames>) {
     let base = change_set.base();
     if base.member_services(id) != services {
         change_set.push(Change::Name(NameChange::MemberServices(id, services.cloned())));
     }
-    let Some(services) = services else { return };
-    let node = admission.name.folded();
-    for row in base.instances_on_node(&node).filter(|row| !allows(services, &row.def.name)) {
-        catalog::remove_instance(change_set, &node, &row.def.id);
+    remove_denied(change_set, id);
+}
+
+/// Removes the instances that their agents' policies no longer allow. An agent that has lost the
+/// right cannot be trusted to withdraw them.
+pub(super) fn remove_unwritable(change_set: &mut ChangeSet<'_>) {
+    for id in change_set.base().names.members_by_policy.keys() {
+        remove_denied(change_set, *id);
+    }
+}
+
+fn remove_denied(change_set: &mut ChangeSet<'_>, agent: NodeId) {
+    let state = change_set.state();
+    let Some(node) = state.member(agent).map(|member| member.name.folded()) else { return };
+    let limit = state.limit_of_member(agent);
+    let denied = state.instances_on_node(&node).filter(|row| !limit.allows(&row.def.name));
+    let ids: Vec<Arc<str>> = denied.map(|row| row.def.id.clone()).collect();
+    for id in ids {
+        catalog::remove_instance(change_set, &node, &id);
     }
 }
 
@@ -57,13 +68,12 @@ pub(super) fn check_replacement(
     state: &State,
     holder: &Member,
     admission: &Admission,
+    limit: ServiceLimit<'_>,
 ) -> Result<(), CommandRejected> {
-    let services = admission.token.and_then(|token| state.token_services(token));
-    let Some(services) = services else { return Ok(()) };
     let node = holder.name.folded();
     if state.supports(Feature::NodeGuard)
         && holder.nonce != admission.nonce
-        && state.instances_on_node(&node).any(|row| !allows(services, &row.def.name))
+        && state.instances_on_node(&node).any(|row| !limit.allows(&row.def.name))
     {
         return Err(CommandRejected::NodeHasOtherServices(holder.name.clone()));
     }
@@ -77,49 +87,35 @@ pub(super) fn forget(change_set: &mut ChangeSet<'_>, id: NodeId) {
     }
 }
 
-fn allows(services: &[Folded], name: &str) -> bool {
-    services.contains(&Folded::new(name))
-}
-
 impl State {
     /// Checks that an instance of the service may be on the node, whoever registers it.
     pub fn check_service_on(&self, node: &Folded, service: &str) -> Result<(), CommandRejected> {
-        if self.names.member_services.is_empty() {
+        if self.names.member_services.is_empty() && self.names.members_by_policy.is_empty() {
             return Ok(());
         }
-        self.member_named(node.as_str()).map_or(Ok(()), |agent| self.check_service(agent, service))
+        let Some(agent) = self.member_named(node.as_str()) else { return Ok(()) };
+        self.limit_of_member(agent.id).check(&agent.name, service)
     }
 
-    /// Checks that a command which an agent passes on for a client changes only services that the
-    /// agent may register, on any node.
+    /// Checks that a command which an agent passes on for a client changes only services on the
+    /// agent's list, on any node. Policies need no such check: with ACLs, the client's token decides.
     pub fn check_service_limit(
         &self,
         agent: NodeId,
         command: &Command,
     ) -> Result<(), CommandRejected> {
-        let Some(member) = self.member_services(agent).and(self.agent(agent)) else {
+        let (Some(names), Some(member)) = (self.member_services(agent), self.agent(agent)) else {
             return Ok(());
         };
+        let limit = ServiceLimit::of_names(names);
         let check = |op: &CatalogOp| {
-            self.services_changed_by(op)
-                .iter()
-                .try_for_each(|name| self.check_service(member, name))
+            self.services_changed_by(op).iter().try_for_each(|name| limit.check(&member.name, name))
         };
         match command {
             Command::OnBehalfOf(inner) => self.check_service_limit(agent, &inner.command),
             Command::Catalog(ops) => ops.iter().try_for_each(check),
             Command::ConsulTxn(ops) => {
                 ops.iter().filter_map(txn_consul::change).try_for_each(|op| check(&op))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn check_service(&self, agent: &Member, service: &str) -> Result<(), CommandRejected> {
-        match self.member_services(agent.id) {
-            Some(services) if !allows(services, service) => {
-                let agent = agent.name.clone();
-                Err(CommandRejected::ServiceNotAllowed { agent, service: service.into() })
             }
             _ => Ok(()),
         }

@@ -96,6 +96,9 @@ const TOKEN_NAMES: u8 = 145;
 const FORMER_SERVERS: u8 = 146;
 /// Absent until a backup was saved at feature level 8.
 const LAST_BACKUP: u8 = 147;
+/// Both are absent below feature level 9.
+const TOKEN_SERVERS: u8 = 148;
+const TOKENS_BY_POLICY: u8 = 149;
 
 /// Writes every row of a part of the state.
 pub(super) fn write(
@@ -161,6 +164,8 @@ pub(super) fn write(
             state.names.token_names.iter().try_for_each(|row| out.row(TOKEN_NAMES, &row))?;
             state.names.former_servers.iter().try_for_each(|row| out.row(FORMER_SERVERS, &row))?;
             state.last_backup.iter().try_for_each(|time| out.row(LAST_BACKUP, time))?;
+            state.names.token_servers.iter().try_for_each(|row| out.row(TOKEN_SERVERS, &row))?;
+            state.names.tokens_by_policy.iter().try_for_each(|id| out.row(TOKENS_BY_POLICY, id))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -299,6 +304,10 @@ impl Tables {
             TOKEN_INDEXES => load(rows, &mut self.state.names.token_indexes),
             TOKEN_NAMES => load(rows, &mut self.state.names.token_names),
             FORMER_SERVERS => load(rows, &mut self.state.names.former_servers),
+            TOKEN_SERVERS => load(rows, &mut self.state.names.token_servers),
+            TOKENS_BY_POLICY => each(rows, |id: TokenId| {
+                self.state.names.tokens_by_policy.insert(id);
+            }),
             LAST_BACKUP => each(rows, |time| self.state.last_backup = Some(time)),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {

@@ -115,6 +115,10 @@ impl View {
         let services = differing(sides.map(|state| state?.member_services(id)));
         rows.extend(claim.map(|row| Change::Name(NameChange::Claim(id, row))));
         rows.extend(services.map(|row| Change::Name(NameChange::MemberServices(id, row))));
+        let [was, is] = sides.map(|state| state.is_some_and(|state| state.registers_by_policy(id)));
+        if was != is {
+            rows.push(Change::Name(NameChange::MemberRegistersByPolicy(id, is)));
+        }
         let moved = differing(sides.map(|state| state?.rotation.report_of(id)));
         rows.extend(moved.map(|row| Change::Rotation(RotationChange::Moved(id, row))));
     }

@@ -61,6 +61,8 @@ impl<'a> StateDiff<'a> {
         members.extend(changed(&old.names.claims, &new.names.claims).map(|(id, _)| *id));
         let limits = changed(&old.names.member_services, &new.names.member_services);
         members.extend(limits.map(|(id, _)| *id));
+        let by_policy = changed(&old.names.members_by_policy, &new.names.members_by_policy);
+        members.extend(by_policy.map(|(id, _)| *id));
         members.extend(changed(&old.rotation.moved, &new.rotation.moved).map(|(id, _)| *id));
 
         let mut nodes: BTreeMap<Folded, NodeDiff> = BTreeMap::new();

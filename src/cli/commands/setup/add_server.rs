@@ -101,6 +101,7 @@ async fn create_token(api: &Client, node: &str) -> Result<String> {
         uses: is_upgrading.then_some(UPGRADE_TOKEN_USES),
         policies: None,
         services: None,
+        all_rights: false,
         name: Some(token_name(node)),
         server: Some(node.to_owned()),
     };
@@ -113,7 +114,7 @@ async fn create_token(api: &Client, node: &str) -> Result<String> {
     Ok(token)
 }
 
-/// Returns the tokens that earlier runs have created for this server.
+/// Returns the tokens that `remora init` or earlier runs have created for this server.
 async fn find_earlier_tokens(
     api: &Client,
     configs: &[(PathBuf, Value)],
@@ -140,9 +141,10 @@ fn is_earlier(token: &JoinTokenSummary, stored: Option<TokenId>, node: &str) -> 
         Some(name) => *name == token_name(node),
         None => stored.is_some_and(|id| id.to_string() == token.id),
     };
+    let is_shared = token.offline && token.uses_left.is_none();
     is_own
         && token.role == Role::Server
-        && !token.offline
+        && !is_shared
         && token.members.iter().all(|member| member == node)
 }
 

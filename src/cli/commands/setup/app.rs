@@ -105,6 +105,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
             uses: None,
             policies: Some(names),
             services: Some(services),
+            all_rights: false,
         };
         let created = api.create_join_token(&request).await?;
         write(&dir, JOIN_TOKEN, format!("{}\n", created.token))?;

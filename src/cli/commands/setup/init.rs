@@ -10,7 +10,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use remora_config::{Listen, is_host};
-use remora_identity::{ApiAuthority, Key, OfflineTokens};
+use remora_identity::{ApiAuthority, JoinToken, Key, PublicToken};
 use remora_lifecycle::disk::{create_dir_durably, sync_parent};
 use remora_model::{NodeName, limits};
 use remora_text::shell::quote;
@@ -151,13 +151,15 @@ fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
     create_dir_durably(parent, 0o777)?;
     let staging = tempfile::tempdir_in(parent)?;
     let root = staging.path().join("cluster");
-    let join_token = OfflineTokens::generate()?.server.reveal();
+    let join_tokens = JoinToken::for_first_servers(args.servers.len())?;
+    let first_servers: Vec<PublicToken> =
+        join_tokens.iter().map(JoinToken::public).collect::<std::result::Result<_, _>>()?;
     let management_token = format!("{}\n", Uuid::new_v4());
     let authority = ApiAuthority::new(Key::generate()?)?;
-    for server in &args.servers {
+    for (server, join_token) in args.servers.iter().zip(&join_tokens) {
         let dir = root.join(server.dir_name());
-        write(&dir, CONFIG, config(args, server))?;
-        write(&dir, JOIN_TOKEN, format!("{}\n", *join_token))?;
+        write(&dir, CONFIG, config(args, server, &first_servers))?;
+        write(&dir, JOIN_TOKEN, format!("{}\n", *join_token.reveal()))?;
         write(&dir, MANAGEMENT_TOKEN, &management_token)?;
         write(&dir, CA_KEY, authority.key_pem()?)?;
         write_installer(&dir)?;
@@ -191,7 +193,7 @@ fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
     Ok(sync_parent(&dir.join(ADMIN))?)
 }
 
-fn config(args: &Args, server: &Server) -> String {
+fn config(args: &Args, server: &Server, first_servers: &[PublicToken]) -> String {
     let Args { servers, datacenter, dns: Listen(dns), .. } = args;
     // Even one server lists itself, so that a copy of its config joins it.
     let join: Vec<String> =
@@ -204,6 +206,10 @@ fn config(args: &Args, server: &Server) -> String {
         Some(ip) => format!("  advertise: \"{ip}\"\n"),
         None => "  advertise: join\n".to_owned(),
     };
+    cluster += "  first_servers:\n";
+    for token in first_servers {
+        cluster += &format!("    - \"{token}\"\n");
+    }
     let insecure = if dns.ip().is_loopback() { "" } else { "  insecure: true\n" };
     format!(
         r#"# Written by `remora init`.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::anyhow;
 
 use remora_admin_api::{ImportParams, RestoreResponse, RestoreSummary, RestoredKeys};
-use remora_client::{Client, Probe, Reason};
+use remora_client::{Client, Probe, Reason, RestoreAccess};
 use remora_state::ImportSummary;
 use remora_text::errors::error_message;
 use remora_text::units::{Unit, count};
@@ -31,10 +31,10 @@ pub(in crate::cli) struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Restore only the keys, by ordinary writes. The keys of locks and leases stay as they are
-    #[arg(long, conflicts_with_all = ["bump_revision", "allow_open"])]
+    #[arg(long, conflicts_with_all = ["bump_revision", "with_access", "allow_open"])]
     keys_only: bool,
     /// Like --keys-only, for the keys that start with this
-    #[arg(long, conflicts_with_all = ["bump_revision", "allow_open"])]
+    #[arg(long, conflicts_with_all = ["bump_revision", "with_access", "allow_open"])]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
     /// Succeed without restoring if the cluster has user data
@@ -48,7 +48,11 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(i64).range(0..=etcd::MAX_BUMP))]
     bump_revision: Option<i64>,
-    /// Let the backup disable ACLs or etcd's authentication, or loosen the default policy
+    /// Also restore this cluster's tokens, policies, roles and etcd users, even revoked ones
+    #[arg(long)]
+    with_access: bool,
+    /// Like --with-access, and let the backup disable ACLs or etcd's authentication, or loosen the
+    /// default policy
     #[arg(long)]
     allow_open: bool,
     #[command(flatten)]
@@ -56,6 +60,16 @@ pub(in crate::cli) struct Args {
 }
 
 impl Args {
+    fn access(&self) -> RestoreAccess {
+        if self.allow_open {
+            RestoreAccess::RestoreOpen
+        } else if self.with_access {
+            RestoreAccess::Restore
+        } else {
+            RestoreAccess::Keep
+        }
+    }
+
     /// Returns the prefix of a restore of keys alone.
     fn key_prefix(&self) -> Option<&str> {
         self.prefix.as_deref().or(self.keys_only.then_some(""))
@@ -174,8 +188,7 @@ async fn preview(api: &Client, args: &Args, upload: &Upload) -> Result<RestoreSu
         let import = api.import_etcd(body, params, on_progress).await?;
         return Ok(summary::of_import(&import, api.caller().await?.users));
     }
-    let changes =
-        api.preview_restore(body, args.key_prefix(), args.allow_open, on_progress).await?;
+    let changes = api.preview_restore(body, args.key_prefix(), args.access(), on_progress).await?;
     let why =
         "the server runs an older release: upgrade it for --dry-run, --keys-only and --prefix";
     changes.ok_or_else(|| CliError::usage(anyhow!(why)))
@@ -208,10 +221,7 @@ async fn attempt_restore(api: &Client, args: &Args, upload: &Upload) -> Result<A
         // In a disaster, the lack of a summary must not prevent the restore of everything.
         Err(failure) if args.key_prefix().is_none() => {
             let why = error_message(&failure.error);
-            note!(
-                "remora: warning: cannot show what the restore changes, such as revoked tokens that \
-                 return: {why}"
-            );
+            note!("remora: warning: cannot show what the restore changes: {why}");
             None
         }
         changes => Some(changes?),
@@ -231,10 +241,10 @@ async fn attempt_restore(api: &Client, args: &Args, upload: &Upload) -> Result<A
     }
     let before = access::fetch(api).await;
     let stale = upload.etcd.is_some() && args.bump_revision.is_none();
-    let mut restored = send(api, upload, args.allow_open, stale).await?;
+    let mut restored = send(api, upload, args.access(), stale).await?;
     // Earlier releases reject the parameter.
     if stale && restored.as_ref().is_err_and(|it| it.has_reason(Reason::UnknownParameter)) {
-        restored = send(api, upload, args.allow_open, false).await?;
+        restored = send(api, upload, args.access(), false).await?;
     }
     // The status alone may be a proxy's, which cannot know the outcome.
     if restored.as_ref().is_err_and(|it| it.has_reason(Reason::NothingRestored)) {
@@ -247,7 +257,7 @@ async fn attempt_restore(api: &Client, args: &Args, upload: &Upload) -> Result<A
 async fn send(
     api: &Client,
     upload: &Upload,
-    allow_open: bool,
+    access: RestoreAccess,
     stale: bool,
 ) -> io::Result<remora_client::Result<Restored>> {
     let (body, on_progress) = upload.start("restoring")?;
@@ -255,6 +265,6 @@ async fn send(
         let params = ImportParams { force: true, stale, ..ImportParams::default() };
         api.import_etcd(body, params, on_progress).await.map(Restored::Etcd)
     } else {
-        api.restore(body, allow_open, on_progress).await.map(Restored::Backup)
+        api.restore(body, access, on_progress).await.map(Restored::Backup)
     })
 }

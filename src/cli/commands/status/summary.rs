@@ -15,6 +15,8 @@ use crate::cli::console::terminal::width;
 const TITLE_WIDTH: usize = 10;
 /// Maximum number of lines of listeners. The rest are only counted.
 const MAX_LISTENER_LINES: usize = 3;
+/// So many ids fit into 80 columns.
+const TOKENS_PER_LINE: usize = 2;
 
 pub(super) fn lines(
     status: &AgentStatus,
@@ -31,6 +33,7 @@ pub(super) fn lines(
         ("Cluster", vec![quorum(status), population, storage(status)]),
         ("Storage", meters(&status.storage)),
         ("Backups", backups(status)),
+        ("Tokens", unlimited_tokens(status)),
         ("Links", status.links.iter().map(link).collect()),
         ("Agent", vec![identity(status), condition(status, now)]),
         ("Listeners", listeners(status, columns.saturating_sub(TITLE_WIDTH))),
@@ -116,6 +119,12 @@ fn backups(status: &AgentStatus) -> Vec<String> {
     let lack = "lack the agents' CA: set cluster.backup_key_file";
     let lack = status.backups_lack_ca.then(|| lack.to_owned());
     age.map(|age| format!("last saved {age} ago")).into_iter().chain(lack).collect()
+}
+
+/// They do not fail `--check`: each was asked for, or is older than the need to ask.
+fn unlimited_tokens(status: &AgentStatus) -> Vec<String> {
+    let lines = status.unlimited_join_tokens.chunks(TOKENS_PER_LINE);
+    lines.map(|ids| format!("unlimited join tokens: {}", ids.join(" "))).collect()
 }
 
 fn link(LinkStatus { datacenter, state, age_ms, services, .. }: &LinkStatus) -> String {
