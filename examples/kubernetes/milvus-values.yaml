@@ -1,13 +1,13 @@
 # Values for Milvus's chart, with Remora in place of Bitnami's etcd. In its requirements.yaml, replace
 # the dependency `etcd` by this one, and run `helm dependency update`:
 #
-#   - { name: remora, alias: etcd, version: 0.4.0, repository: "file://PATH/charts/remora", condition: etcd.enabled }
+#   - { name: remora, alias: etcd, version: 0.6.0, repository: "file://PATH/charts/remora", condition: etcd.enabled }
 #
 # Milvus then reaches each server at RELEASE-etcd-N.RELEASE-etcd-headless.NAMESPACE.svc.cluster.local:2379.
 etcd:
   image:
     repository: registry.example/remora
-    tag: "0.4.0"
+    tag: "0.5.0"
   # The servers hold all keys in memory. The default limit of 1Gi is below Milvus's quota.
   resources:
     limits: { memory: 32Gi }

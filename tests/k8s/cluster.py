@@ -16,7 +16,7 @@ from k8s.commands import ROOT, run
 
 KUBE = ROOT / "tests/k8s/kube"
 # The name in docs/guides/kubernetes.md. It is imported, never pulled.
-LOCAL_IMAGE = "registry.example/remora:0.4.0"
+LOCAL_IMAGE = "registry.example/remora:0.5.0"
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@
 image:
   registry: ""
   repository: remora
-  tag: "0.4.0"
+  tag: "0.5.0"
   # Takes the place of the tag, for example sha256:0123...
   digest: ""
   pullPolicy: IfNotPresent
