@@ -42,7 +42,7 @@ fn every_way_to_restore_takes_every_form_of_a_backup() {
             assert!(run_ok(&server, &script).ends_with("blue"), "{way} {file}");
         }
     }
-    for release in ["1", "22fc51b", "6c4e996", "cb3e433", "d08585b"] {
+    for release in ["1", "22fc51b", "6c4e996", "cb3e433", "d08585b", "213abc9"] {
         let backup = repository_path(&format!("tests/fixtures/released-{release}/backup.snap"));
         let agent = Agent::start(AgentSpec::server("new"));
         assert_eq!(upload(&agent, "/v1/snapshot", &backup), (200, String::new()), "{release}");

@@ -44,6 +44,11 @@ const FIFTH: Release = Release {
     session: "77589752-4a2b-4d58-a8dd-0c624674306a",
     management: Some("11111111-2222-4333-8444-555555555555"),
 };
+const SIXTH: Release = Release {
+    directory: "released-213abc9",
+    session: "354fed46-7718-4acd-9e4e-aa50cbefef1d",
+    management: Some("11111111-2222-4333-8444-555555555555"),
+};
 
 fn fixture(release: &Release, name: &str) -> String {
     format!("{}/fixtures/{}/{name}", env!("CARGO_MANIFEST_DIR"), release.directory)
@@ -204,6 +209,24 @@ fn a_data_directory_of_the_fifth_release_opens_whole() {
 }
 
 #[test]
+fn a_data_directory_of_the_sixth_release_opens_whole() {
+    check_data_directory(&SIXTH);
+}
+
+#[test]
+fn a_data_directory_of_the_sixth_release_keeps_its_join_token_and_its_excluded_name() {
+    let mut agent = Agent::launch_on(AgentSpec::server("released-1"), |dir| unpack(&SIXTH, dir));
+    agent.wait_ready();
+    let names = |command: &str| -> Vec<Value> {
+        let rows: Vec<Value> = serde_json::from_str(&run_ok(&agent, command)).unwrap();
+        rows.iter().map(|row| row["name"].clone()).collect()
+    };
+    let tokens = names("remora join-token list --json");
+    assert!(tokens.contains(&json!("edges")), "{tokens:?}");
+    assert_eq!(names("remora revoke --list --json"), [json!("gone-1")]);
+}
+
+#[test]
 fn a_backup_of_the_first_release_is_restored_whole() {
     check_backup(&FIRST);
 }
@@ -226,6 +249,11 @@ fn a_backup_of_the_fourth_release_is_restored_whole() {
 #[test]
 fn a_backup_of_the_fifth_release_is_restored_whole() {
     check_backup(&FIFTH);
+}
+
+#[test]
+fn a_backup_of_the_sixth_release_is_restored_whole() {
+    check_backup(&SIXTH);
 }
 
 /// Edges return to a cluster that has their cluster's id and CA. A join token has the CA's digest.
