@@ -43,11 +43,11 @@ mod views;
 
 use std::sync::Arc;
 
-use remora_model::{Applied, ClusterTime, Digest, LeaseId, NodeName, Role, TokenId};
+use remora_model::{Applied, ClusterTime, Digest, Feature, LeaseId, NodeName, Role, TokenId};
 
 use super::{
-    Admission, Changes, ClusterBootstrap, Command, Key, KeyRow, Outcome, Proposal, Put, Settings,
-    SnapshotScope, State, TokenDef, Trust,
+    Admission, Changes, ClusterBootstrap, Command, Key, KeyRow, LEVEL, Outcome, Proposal, Put,
+    Settings, SnapshotScope, State, TokenDef, Trust,
 };
 use model::Write;
 use table::Version;
@@ -59,11 +59,19 @@ struct TestStore {
 }
 
 impl TestStore {
+    /// Returns a new cluster of this release.
     fn founded() -> TestStore {
+        TestStore::founded_at(LEVEL)
+    }
+
+    /// Returns a new cluster as the release of this feature level creates it.
+    fn founded_at(level: u32) -> TestStore {
         let mut store = TestStore { state: State::new(SnapshotScope::Server), entries: Vec::new() };
-        // As releases of the founder's feature level have stored it.
-        let settings = Settings { quota: remora_model::limits::QUOTA, ..Settings::default() };
-        let founder = founder();
+        let mut settings = Settings::default();
+        if level < Feature::MajorityQuota.level() {
+            settings.quota = remora_model::limits::QUOTA;
+        }
+        let founder = Admission { level, ..founder() };
         let founding = ClusterBootstrap {
             cluster: 1,
             lineage: 1,
@@ -105,7 +113,7 @@ fn founder() -> Admission {
         peer_addr: ([127, 0, 0, 1], 8300).into(),
         client_urls: Vec::new(),
         version: "1".to_owned(),
-        level: 1,
+        level: LEVEL,
         token: None,
     }
 }

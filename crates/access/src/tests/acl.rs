@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use remora_model::{AclId, ClusterTime, Digest};
+use remora_model::{AclId, ClusterTime, Digest, Feature};
 
 use super::{range, user, user_table};
 use crate::acl_commands::AclTokenPut;
@@ -17,7 +17,8 @@ use crate::{
     Visibility, When,
 };
 
-const NOW: When = When { index: 7, stamp: ClusterTime(1_000), level: 4 };
+/// The current feature level belongs to a crate above this one. No level has rules that this one lacks.
+const NOW: When = When { index: 7, stamp: ClusterTime(1_000), level: u32::MAX };
 
 fn apply(acl: &mut Acl, command: &C) -> Result<Option<AclRow>, E> {
     let decided = acl.decide(command, NOW)?;
@@ -362,6 +363,16 @@ fn changes_are_refused_as_consul_does() {
         assert_eq!(acl.decide(&command, NOW).unwrap().changes, []);
     }
     assert_eq!(Acl::default().decide(&named("x"), NOW), Err(E::Disabled));
+}
+
+#[test]
+fn a_policy_name_may_have_a_slash_only_from_its_feature_level_on() {
+    let acl = enabled_acl(DefaultPolicy::Deny);
+    let command = policy(300, "team/web", "");
+    let level = Feature::AclTemplates.level();
+    assert!(acl.decide(&command, When { level, ..NOW }).is_ok());
+    let earlier = acl.decide(&command, When { level: level - 1, ..NOW });
+    assert!(matches!(earlier, Err(E::BadName(_))), "{earlier:?}");
 }
 
 #[test]

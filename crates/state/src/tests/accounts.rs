@@ -232,6 +232,7 @@ fn a_restore_brings_back_users_and_invalidates_login_tokens() {
 #[test]
 fn a_user_without_roles_gets_few_leases_and_no_session() {
     let mut store = TestStore::closed();
+    store.state.identity.level = Feature::Rights.level() - 1;
     store.change(C::UserAdd { name: "guest".into(), hash: None });
     let (guest, bob) = (store.caller("guest"), store.caller("bob"));
     let ttl = std::time::Duration::from_secs(60);

@@ -5,18 +5,20 @@ use proptest::prelude::*;
 
 use remora_access::footprint::Footprint as _;
 use remora_model::{
-    CheckDef, CheckKind, ClusterTime, Folded, Health, NodeId, NodeName, ServiceDef, Source,
+    CheckDef, CheckKind, ClusterTime, Feature, Folded, Health, NodeId, NodeName, ServiceDef, Source,
 };
 
 use super::commands::commands;
 use super::restore::{backup, restore};
-use super::sessions::with_node;
+use super::sessions::with_node_at;
 use super::{TestStore, founder};
 use crate::{
     Admission, Capacity, CatalogOp, Command, CommandRejected, KvCommand, Outcome, Resource,
     SnapshotScope, SpaceEffect, State, Usage,
 };
 
+/// The only feature level whose bounds go by the smallest server.
+const BY_SMALLEST: u32 = Feature::Capacity.level();
 const MIB: u64 = 1 << 20;
 const VALUE: usize = 10_000;
 
@@ -57,7 +59,7 @@ fn fill(store: &mut TestStore, command: impl Fn(usize) -> Command) -> usize {
 proptest! {
     #[test]
     fn a_server_that_starts_from_a_snapshot_decides_alike(commands in commands(), bytes in 0..20_000_u64) {
-        let mut store = TestStore::founded();
+        let mut store = TestStore::founded_at(BY_SMALLEST);
         limit(&mut store, memory(bytes));
         for (stamp, command) in commands {
             let scope = SnapshotScope::Server;
@@ -81,7 +83,7 @@ fn history_and_tombstones_shrink_to_the_smallest_resource() {
         Capacity { volume: MIB, ..large },
         Capacity { available: MIB, ..memory(4 * MIB) },
     ] {
-        let mut store = TestStore::founded();
+        let mut store = TestStore::founded_at(BY_SMALLEST);
         limit(&mut store, capacity);
         for number in 0..400 {
             let key = format!("{number:VALUE$}");
@@ -96,7 +98,7 @@ fn history_and_tombstones_shrink_to_the_smallest_resource() {
 
 #[test]
 fn the_smallest_server_decides_until_it_is_removed() {
-    let mut store = TestStore::founded();
+    let mut store = TestStore::founded_at(BY_SMALLEST);
     limit(&mut store, memory(64 * MIB));
     let token = Some(remora_model::TokenId(1));
     let admission = Admission { name: NodeName::new("n2").unwrap(), nonce: 2, token, ..founder() };
@@ -113,7 +115,7 @@ fn the_smallest_server_decides_until_it_is_removed() {
 
 #[test]
 fn other_files_on_a_disk_refuse_no_write_but_cause_a_warning() {
-    let mut store = TestStore::founded();
+    let mut store = TestStore::founded_at(BY_SMALLEST);
     limit(&mut store, Capacity { available: 0, ..memory(MIB) });
     assert!(fill(&mut store, |key| put(key, VALUE)) > 70);
     for (volume, available, live, expected) in [
@@ -132,7 +134,7 @@ fn other_files_on_a_disk_refuse_no_write_but_cause_a_warning() {
 
 #[test]
 fn a_state_above_its_bound_can_shrink_and_keeps_discovery_working() {
-    let mut store = with_node();
+    let mut store = with_node_at(BY_SMALLEST);
     (0..600).for_each(|key| _ = run(&mut store, put(key % 300, VALUE)));
     limit(&mut store, memory(MIB));
     assert!(store.state.needs_compaction());
@@ -157,9 +159,9 @@ fn a_state_above_its_bound_can_shrink_and_keeps_discovery_working() {
 #[test]
 fn a_backup_is_restored_if_its_live_data_fits_whatever_its_history() {
     for (keys, fits) in [(90, true), (300, false)] {
-        let mut source = TestStore::founded();
+        let mut source = TestStore::founded_at(BY_SMALLEST);
         (0..600).for_each(|key| _ = run(&mut source, put(key % keys, VALUE)));
-        let mut store = TestStore::founded();
+        let mut store = TestStore::founded_at(BY_SMALLEST);
         limit(&mut store, memory(MIB));
         let outcome = restore(&mut store, &backup(&source.state), 4096);
         assert_eq!(format!("{outcome:?}").contains("more memory"), !fits, "{outcome:?}");
@@ -189,7 +191,7 @@ fn a_full_catalog_keeps_no_instance_in_service() {
         ("_node_maintenance", None, true),
         ("new", Some("0"), false),
     ] {
-        let mut store = with_node();
+        let mut store = with_node_at(BY_SMALLEST);
         limit(&mut store, memory(MIB));
         run(&mut store, register(0, Source::Catalog));
         run(&mut store, check("existing", Some("0"), Health::Passing, 0));
@@ -206,7 +208,7 @@ fn a_full_catalog_keeps_no_instance_in_service() {
 
 #[test]
 fn a_new_server_must_hold_the_data_and_must_not_stop_writes() {
-    let mut store = TestStore::founded();
+    let mut store = TestStore::founded_at(BY_SMALLEST);
     (0..300).for_each(|key| _ = run(&mut store, put(key, VALUE)));
     for (smallest, new, expected) in [(64, 5, true), (64, 3, false), (2, 2, true), (1, 1, false)] {
         limit(&mut store, memory(smallest * MIB));
@@ -216,7 +218,7 @@ fn a_new_server_must_hold_the_data_and_must_not_stop_writes() {
 
 #[test]
 fn a_restore_counts_the_data_that_it_replaces() {
-    let mut store = TestStore::founded();
+    let mut store = TestStore::founded_at(BY_SMALLEST);
     (0..75).for_each(|key| _ = run(&mut store, put(key, VALUE)));
     let file = backup(&store.state);
     (75..250).for_each(|key| _ = run(&mut store, put(key, VALUE)));
@@ -226,7 +228,7 @@ fn a_restore_counts_the_data_that_it_replaces() {
 
 #[test]
 fn without_bounds_a_server_can_compact_for_its_own_capacity() {
-    let mut store = TestStore::founded();
+    let mut store = TestStore::founded_at(BY_SMALLEST - 1);
     (0..300).for_each(|_| _ = run(&mut store, put("same", VALUE)));
     let compaction = |state: &State| state.preview_bounds(NodeId(1), memory(MIB)).unwrap().1;
     let revision = compaction(&store.state).unwrap();

@@ -226,7 +226,7 @@ fn the_quota_alarms_and_the_feature_level_are_checked_first() {
     }
     let command = Command::ImportEtcd { id: 1, lineage: 2, force: true };
     assert_eq!(command.min_level(), 4);
-    let outcome = TestStore::founded().apply(NOW, command);
+    let outcome = TestStore::founded_at(3).apply(NOW, command);
     assert!(matches!(outcome, Outcome::Refused(CommandRejected::Level { .. })), "{outcome:?}");
 }
 

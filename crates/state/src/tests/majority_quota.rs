@@ -9,8 +9,8 @@ use remora_model::{ClusterTime, LeaseId, NodeId, limits};
 use super::restore::{backup, restore};
 use super::{TestStore, founder};
 use crate::{
-    Admission, AlarmKind, Capacity, Command, KvCommand, LEVEL, MajorityCapacity, Outcome, Put,
-    Resource, Settings, SnapshotScope, State,
+    AlarmKind, Capacity, Command, KvCommand, LEVEL, MajorityCapacity, Outcome, Put, Resource,
+    Settings, SnapshotScope, State,
 };
 
 const KIB: u64 = 1 << 10;
@@ -43,8 +43,8 @@ fn set_quota(store: &mut TestStore, quota: u64) {
 
 /// Returns a cluster of an earlier release, whose server supports the current level.
 fn at_level(level: u32, quota: u64) -> TestStore {
-    let mut store = TestStore::founded();
-    run(&mut store, Command::AddMember(Admission { level: LEVEL, ..founder() }));
+    let mut store = TestStore::founded_at(1);
+    run(&mut store, Command::AddMember(founder()));
     set_quota(&mut store, quota);
     assert_eq!(run(&mut store, Command::RaiseFeatureLevel(level)), Outcome::Done);
     store

@@ -69,7 +69,7 @@ impl Model {
     pub fn founded(founder: &Admission) -> Model {
         let mut model = Model { index: 1, revision: 1, next_node: 2, level: 1, ..Model::default() };
         model.settings.quota = remora_model::limits::QUOTA;
-        model.members.put(1, &NodeId(1), member(NodeId(1), founder));
+        model.members.put(1, &NodeId(1), Member { level: 1, ..member(NodeId(1), founder) });
         for def in super::trust().offline {
             let founds = (def.role == Role::Server).then_some(def.id);
             model.founding = founds.or(model.founding);

@@ -30,7 +30,6 @@ fn join(name: &str, nonce: u128, token: TokenId) -> Command {
         name: NodeName::new(name).unwrap(),
         nonce,
         role: Role::Edge,
-        level: Feature::Names.level(),
         token: Some(token),
         ..founder()
     }))
@@ -69,7 +68,6 @@ fn check(node: &str, def: CheckDef, source: Source) -> CatalogOp {
 /// Returns a cluster in which the process `FIRST` runs the edge `vm`, admitted by this token.
 fn with_edge(token: TokenId) -> TestStore {
     let mut store = TestStore::founded();
-    store.state.identity.level = Feature::Names.level();
     let def = TokenDef { id: LIMITED, role: Role::Edge, public: vec![9; 65].into() };
     let limited = NameCommand::TokenPut {
         token: TokenPut { def, ttl: None, uses: None },
@@ -143,9 +141,8 @@ fn a_late_write_does_not_register_the_node_of_a_removed_member() {
 #[test]
 fn the_node_of_a_replaced_edge_can_be_updated() {
     let mut store = with_edge(ANY);
-    store.state.identity.level = 5;
     let Command::Name(NameCommand::Join(admission)) = join("vm", 8, ANY) else { panic!() };
-    store.apply(at(1), Command::AddMember(Admission { level: 5, ..admission }));
+    store.apply(at(1), Command::AddMember(admission));
     assert!(store.state.agent(EDGE).is_none());
     let update = Command::Catalog(vec![node("vm", Some(EDGE), "b")]);
     assert_eq!(store.apply(at(1), update), Outcome::Done);
@@ -277,6 +274,8 @@ fn the_node_of_a_limited_edge_has_only_its_services() {
 #[test]
 fn a_limited_edge_inherits_no_other_service() {
     let mut store = with_edge(ANY);
+    // Later levels refuse this join.
+    store.state.identity.level = Feature::NodeGuard.level() - 1;
     let ops = vec![instance("vm", "db", "db"), instance("vm", "web", "web")];
     store.apply(at(1), write(FIRST, ops, true));
     assert!(is_admitted(&store.apply(at(1), join("vm", 8, LIMITED))));

@@ -26,7 +26,6 @@ fn put_node(store: &mut TestStore, name: &str, agent: Option<u64>, id: &str) -> 
 /// Returns a cluster in which the node `old` of this agent has `ID`.
 fn with_holder(agent: Option<u64>) -> TestStore {
     let mut store = TestStore::founded();
-    store.state.identity.level = Feature::Names.level();
     assert_eq!(put_node(&mut store, "old", agent, ID), Outcome::Done);
     store
 }

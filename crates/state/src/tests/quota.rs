@@ -10,7 +10,7 @@ use remora_model::{ClusterTime, KeyRange, LeaseId, NodeId, SessionId, limits};
 use super::TestStore;
 use super::commands::key_command;
 use crate::{
-    Alarm, AlarmKind, CatalogOp, Command, CommandRejected, DeleteRange, KvCommand, LEVEL, NodeDef,
+    Alarm, AlarmKind, CatalogOp, Command, CommandRejected, DeleteRange, KvCommand, NodeDef,
     Outcome, Put, SessionDef, Settings, SnapshotScope, State, Txn, TxnOp,
 };
 
@@ -34,7 +34,6 @@ fn recount(state: &State) -> (u64, u64) {
 
 fn with_quota(quota: u64) -> TestStore {
     let mut store = TestStore::founded();
-    store.state.identity.level = LEVEL;
     let mut settings = store.state.identity().settings.clone();
     settings.quota = quota;
     store.apply(ClusterTime(0), Command::Settings(settings));

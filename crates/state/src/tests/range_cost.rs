@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
-use remora_model::{ClusterTime, Feature, KeyRange, Revision, limits};
+use remora_model::{ClusterTime, KeyRange, Revision, limits};
 
 use super::{TestStore, put, state_with_keys, views};
 use crate::{
@@ -65,8 +65,7 @@ fn a_range_reads_as_many_keys_in_a_store_of_ten_times_the_size() {
 #[test]
 fn comparisons_for_existence_and_for_changes_scan_no_old_keys() {
     const KEYS: usize = 1000;
-    let mut state = store_with(KEYS).state;
-    state.identity.level = Feature::ScanLimit.level();
+    let state = store_with(KEYS).state;
     for (relation, target) in [
         (Relation::Less, Target::Modified(state.revision() + 1)),
         (Relation::Less, Target::Create(state.revision() + 1)),

@@ -24,15 +24,9 @@ pub(super) const FLOOR: u64 = 5_000_000_000_000;
 pub(super) const BACKUP: ReplacementSource = ReplacementSource::Backup(7);
 const ETCD: ReplacementSource = ReplacementSource::Etcd { id: 7, force: true };
 
-fn cluster() -> TestStore {
-    let mut store = with_node();
-    store.state.identity.level = Feature::Replace.level();
-    store
-}
-
-/// Returns a cluster that shares no history with those of [`cluster`].
+/// Returns a cluster that shares no history with those of [`with_node`].
 fn new_cluster() -> TestStore {
-    let mut store = cluster();
+    let mut store = with_node();
     store.state.identity.cluster = 2;
     store
 }
@@ -83,7 +77,7 @@ fn etcd() -> EtcdData {
 #[test]
 fn every_number_passes_the_floor_and_a_resumed_watch_fails() {
     for (source, data) in [
-        (BACKUP, backup(&cluster().state)),
+        (BACKUP, backup(&with_node().state)),
         (ETCD, etcd().into_backup().unwrap()),
         (ReplacementSource::Survivor(NodeId(1)), Vec::new()),
     ] {
@@ -125,7 +119,7 @@ fn the_floor_follows_the_clock_and_stays_exact_as_a_float() {
 
 #[test]
 fn a_current_holder_stays_ahead_of_every_restored_entry() {
-    let mut lost = cluster();
+    let mut lost = with_node();
     lock(&mut lost, 2);
     lock(&mut lost, 1);
     let saved = backup(&lost.state);
@@ -152,7 +146,7 @@ fn a_current_holder_stays_ahead_of_every_restored_entry() {
 
 #[test]
 fn an_import_of_a_lock_that_is_held_here_needs_force() {
-    let mut store = cluster();
+    let mut store = with_node();
     lock(&mut store, 3);
     let data = etcd().into_backup().unwrap();
     let unforced = ReplacementSource::Etcd { id: 7, force: false };
@@ -171,12 +165,12 @@ fn a_session_keeps_its_lock_and_regains_none_that_it_released() {
         let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::new());
         Command::Kv(KvCommand::Acquire { key, value, flags: 0, session: SessionId(id) })
     };
-    let mut store = cluster();
+    let mut store = with_node();
     run(&mut store, Command::SessionCreate(session(1, "n1", &[])));
     run(&mut store, acquire("passed", 1));
     run(&mut store, acquire("released", 1));
     let saved = backup(&store.state);
-    let mut ended = cluster();
+    let mut ended = with_node();
     replace(&mut ended, BACKUP, &saved, at(FLOOR));
     assert_eq!(ended.state.key(b"passed").unwrap().holder(), None, "its session has ended");
 
@@ -206,7 +200,7 @@ fn bootstrap(number: u8) -> Command {
 }
 
 fn closed() -> TestStore {
-    let mut store = cluster();
+    let mut store = with_node();
     let hash = Some(PasswordHash("own".into()));
     for command in [
         enable(DefaultPolicy::Deny),
@@ -234,7 +228,7 @@ fn a_backup_weakens_access_control_only_if_that_is_allowed() {
         (vec![enable(DefaultPolicy::Deny)], 10),
         (vec![enable(DefaultPolicy::Allow), bootstrap(20)], 20),
     ] {
-        let mut saved = cluster();
+        let mut saved = with_node();
         for command in commands {
             run(&mut saved, command);
         }
@@ -268,11 +262,11 @@ fn etcds_data_replaces_the_password_of_root_unless_it_is_configured() {
 
 #[test]
 fn a_backup_above_the_quota_changes_nothing() {
-    let mut saved = cluster();
+    let mut saved = with_node();
     run(&mut saved, Command::Put(put("key", "value")));
     let size = saved.state.live_size();
     for (quota, fits) in [(size - 1, false), (size, true)] {
-        let mut store = cluster();
+        let mut store = with_node();
         run(&mut store, Command::Settings(Settings { quota, ..Settings::default() }));
         let outcome = replace(&mut store, BACKUP, &backup(&saved.state), at(FLOOR));
         assert_eq!(matches!(outcome, Outcome::Restored { .. }), fits, "{outcome:?}");

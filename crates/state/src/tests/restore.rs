@@ -209,7 +209,6 @@ fn staged_pieces_are_kept_only_by_servers_and_their_snapshots() {
 #[test]
 fn lock_holders_keep_their_locks_across_a_restore() {
     let mut store = TestStore::founded();
-    store.state.identity.level = LEVEL;
     let now = store.state.stamp();
     let saved = backup(&store.state);
     let put = |key: &'static str, id: i64| {
@@ -238,7 +237,6 @@ fn lock_holders_keep_their_locks_across_a_restore() {
 #[test]
 fn a_lock_lost_by_a_restore_gets_a_lock_delay() {
     let mut store = super::sessions::with_node();
-    store.state.identity.level = LEVEL;
     let now = store.state.stamp();
     let saved = backup(&store.state);
     let session = SessionId(5);

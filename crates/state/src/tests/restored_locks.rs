@@ -40,8 +40,7 @@ const GUARD: LeaseId = LeaseId(99);
 
 fn cluster(id: u128) -> TestStore {
     let mut store = with_node();
-    (store.state.identity.level, store.state.identity.cluster) =
-        (Feature::RestoreKeepsSemaphores.level(), id);
+    store.state.identity.cluster = id;
     store
 }
 

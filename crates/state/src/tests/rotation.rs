@@ -33,12 +33,12 @@ fn run_all(store: &mut TestStore, commands: impl IntoIterator<Item = Command>) {
 fn join(name: &str, nonce: u128, role: Role) -> Command {
     let name = NodeName::new(name).unwrap();
     let token = Some(TokenId(if role == Role::Server { 1 } else { 2 }));
-    Command::AddMember(Admission { name, nonce, role, token, level: LEVEL, ..founder() })
+    Command::AddMember(Admission { name, nonce, role, token, ..founder() })
 }
 
 fn at_level(level: u32) -> TestStore {
-    let mut store = TestStore::founded();
-    let upgrade = Command::AddMember(Admission { level: LEVEL, ..founder() });
+    let mut store = TestStore::founded_at(1);
+    let upgrade = Command::AddMember(founder());
     run_all(&mut store, [upgrade, Command::RaiseFeatureLevel(level)]);
     run_all(&mut store, [join("n2", 2, Role::Server), join("n3", 3, Role::Edge)]);
     store

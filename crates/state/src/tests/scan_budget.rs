@@ -27,7 +27,6 @@ fn write(store: &mut TestStore, ops: Vec<TxnOp>) -> Outcome {
 }
 
 fn filled(mut store: TestStore, count: usize, value: &str) -> TestStore {
-    store.state.identity.level = Feature::ScanLimit.level();
     assert!(matches!(write(&mut store, puts(count, value)), Outcome::Txn { .. }));
     store
 }

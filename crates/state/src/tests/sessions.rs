@@ -9,8 +9,8 @@ use remora_model::{ClusterTime, Folded, Health, LeaseId, SessionId, Source};
 use super::model::{Model, Write};
 use super::{TestStore, put};
 use crate::{
-    Behavior, CatalogOp, CheckKey, Command, CommandRejected, Key, KvCommand, Lock, LockDelay,
-    NodeDef, Outcome, PRESENCE_CHECK, SessionDef, presence_check,
+    Behavior, CatalogOp, CheckKey, Command, CommandRejected, Key, KvCommand, LEVEL, Lock,
+    LockDelay, NodeDef, Outcome, PRESENCE_CHECK, SessionDef, presence_check,
 };
 
 impl Model {
@@ -153,7 +153,12 @@ pub fn session(id: u128, node: &str, checks: &[&str]) -> SessionDef {
 
 /// Returns a state with a node and its heartbeat check.
 pub fn with_node() -> TestStore {
-    let mut store = TestStore::founded();
+    with_node_at(LEVEL)
+}
+
+/// Like [`with_node`], at this feature level.
+pub fn with_node_at(level: u32) -> TestStore {
+    let mut store = TestStore::founded_at(level);
     let def = NodeDef {
         name: "n1".into(),
         agent: None,

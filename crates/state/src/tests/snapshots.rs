@@ -20,7 +20,7 @@ use crate::{
 };
 
 fn store(commands: Vec<(ClusterTime, Command)>) -> TestStore {
-    let mut store = TestStore::founded();
+    let mut store = TestStore::founded_at(1);
     for (stamp, command) in commands {
         store.apply(stamp, command);
     }

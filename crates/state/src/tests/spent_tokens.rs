@@ -9,10 +9,10 @@ use super::{TestStore, founder};
 use crate::claims::NameChange;
 use crate::names::{NameCommand, NamedTokenPut};
 use crate::{
-    Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
+    Admission, Change, Command, CommandRejected, LEVEL, Outcome, SnapshotScope, State, TokenDef,
+    TokenPut,
 };
 
-const LEVEL: u32 = 5;
 const OWN: TokenId = TokenId(10);
 const FOREIGN: TokenId = TokenId(11);
 const START: ClusterTime = ClusterTime(0);
@@ -29,8 +29,8 @@ enum End {
 
 /// Returns a cluster at feature level 4 whose server supports [`LEVEL`].
 fn cluster_before_upgrade() -> TestStore {
-    let mut store = TestStore::founded();
-    store.apply(START, Command::AddMember(Admission { level: LEVEL, ..founder() }));
+    let mut store = TestStore::founded_at(1);
+    store.apply(START, Command::AddMember(founder()));
     assert_eq!(store.apply(START, Command::RaiseFeatureLevel(4)), Outcome::Done);
     store
 }
@@ -55,7 +55,7 @@ fn token(id: TokenId, role: Role, end: End) -> TokenPut {
 
 fn admission(name: &str, nonce: u128, role: Role, token: TokenId) -> Admission {
     let name = NodeName::new(name).unwrap();
-    Admission { name, nonce, role, token: Some(token), level: LEVEL, ..founder() }
+    Admission { name, nonce, role, token: Some(token), ..founder() }
 }
 
 fn admit(store: &mut TestStore, at: ClusterTime, admission: Admission) -> NodeId {
@@ -190,7 +190,7 @@ fn cluster_at(level: u32) -> TestStore {
 }
 
 fn server(name: &str, nonce: u128, token: TokenId) -> Admission {
-    Admission { level: crate::LEVEL, ..admission(name, nonce, Role::Server, token) }
+    admission(name, nonce, Role::Server, token)
 }
 
 /// Returns a cluster whose servers `a` and `b` have joined with `OWN` and `FOREIGN`, and the id of `a`.
@@ -212,7 +212,7 @@ fn reload(store: &mut TestStore) {
 #[test]
 fn a_server_that_has_lost_its_log_returns_with_its_spent_token() {
     for end in [End::Expired, End::UsedUp] {
-        let (mut store, mut id) = with_servers(Feature::ReturningServers.level(), end);
+        let (mut store, mut id) = with_servers(LEVEL, end);
         for nonce in [21, 22] {
             // This rejection makes the responding server remove the old member.
             let taken = CommandRejected::NameTaken(NodeName::new("A").unwrap());
@@ -246,7 +246,7 @@ fn below_the_feature_level_a_new_server_needs_a_valid_token() {
 
 #[test]
 fn a_spent_token_does_not_undo_the_removal_by_an_operator() {
-    let (mut store, id) = with_servers(Feature::ReturningServers.level(), End::Expired);
+    let (mut store, id) = with_servers(LEVEL, End::Expired);
     store.apply(START, Command::Name(NameCommand::Exclude(id)));
     store.apply(START, Command::RemoveMember(id));
     assert_spent(&store, server("a", 21, OWN));
@@ -257,7 +257,7 @@ fn a_spent_token_does_not_undo_the_removal_by_an_operator() {
 #[test]
 fn a_running_server_can_return_with_a_token_that_was_created_for_it() {
     let renewed = TokenId(12);
-    let (mut store, id) = with_servers(Feature::NamedTokens.level(), End::Expired);
+    let (mut store, id) = with_servers(LEVEL, End::Expired);
     let named = NamedTokenPut {
         token: token(renewed, Role::Server, End::Expired),
         policies: None,

@@ -7,7 +7,8 @@ use remora_model::{ClusterTime, NodeId, NodeName, Role, TokenId, limits};
 use super::{TestStore, founder};
 use crate::claims::NameChange;
 use crate::{
-    Admission, Change, Command, CommandRejected, Outcome, SnapshotScope, State, TokenDef, TokenPut,
+    Admission, Change, Command, CommandRejected, LEVEL, Outcome, SnapshotScope, State, TokenDef,
+    TokenPut,
 };
 
 const SERVER: TokenId = TokenId(1);
@@ -148,7 +149,7 @@ fn a_lost_member_rejoins_without_a_token_unless_it_was_removed() {
         peer_addr: ([127, 0, 0, 1], 9).into(),
         client_urls: Vec::new(),
         version: "2".to_owned(),
-        level: 1,
+        level: LEVEL,
     };
     assert_eq!(store.apply(ClusterTime(0), contact(ids[0])), Outcome::Done);
     assert_eq!(
@@ -161,7 +162,7 @@ fn a_lost_member_rejoins_without_a_token_unless_it_was_removed() {
 }
 
 fn cluster_at_level(level: u32) -> TestStore {
-    let mut store = TestStore::founded();
+    let mut store = TestStore::founded_at(1);
     store.apply(ClusterTime(0), Command::AddMember(Admission { level: 7, ..founder() }));
     assert_eq!(store.apply(ClusterTime(0), Command::RaiseFeatureLevel(level)), Outcome::Done);
     store
