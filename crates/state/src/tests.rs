@@ -15,6 +15,7 @@ mod indexes;
 mod invariants;
 mod key_diff;
 mod links;
+mod logs;
 mod majority_quota;
 mod members;
 mod model;

@@ -3,7 +3,8 @@
 use proptest::prelude::*;
 
 use super::TestStore;
-use super::commands::{ADDRESSES, command};
+use super::commands::ADDRESSES;
+use super::logs::short_log;
 use crate::State;
 
 fn check(state: &State) -> Result<(), TestCaseError> {
@@ -27,9 +28,9 @@ fn check(state: &State) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn index_lookups_match_a_full_scan(commands in proptest::collection::vec(command(), 0..40)) {
-        let mut store = TestStore::founded();
-        for (stamp, command) in commands {
+    fn index_lookups_match_a_full_scan(log in short_log()) {
+        let mut store = TestStore::founded_at(log.level);
+        for (stamp, command) in log.commands {
             store.apply(stamp, command);
             check(&store.state)?;
         }

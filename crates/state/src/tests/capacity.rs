@@ -8,12 +8,12 @@ use remora_model::{
     CheckDef, CheckKind, ClusterTime, Feature, Folded, Health, NodeId, NodeName, ServiceDef, Source,
 };
 
-use super::commands::commands;
+use super::logs::log_at;
 use super::restore::{backup, restore};
 use super::sessions::with_node_at;
-use super::{TestStore, founder};
+use super::{TestStore, founder, majority_quota};
 use crate::{
-    Admission, Capacity, CatalogOp, Command, CommandRejected, KvCommand, Outcome, Resource,
+    Admission, Capacity, CatalogOp, Command, CommandRejected, KvCommand, LEVEL, Outcome, Resource,
     SnapshotScope, SpaceEffect, State, Usage,
 };
 
@@ -58,10 +58,16 @@ fn fill(store: &mut TestStore, command: impl Fn(usize) -> Command) -> usize {
 
 proptest! {
     #[test]
-    fn a_server_that_starts_from_a_snapshot_decides_alike(commands in commands(), bytes in 0..20_000_u64) {
-        let mut store = TestStore::founded_at(BY_SMALLEST);
+    fn a_server_that_starts_from_a_snapshot_decides_alike(
+        log in log_at(BY_SMALLEST..=LEVEL),
+        bytes in 0..20_000_u64,
+    ) {
+        let mut store = TestStore::founded_at(log.level);
         limit(&mut store, memory(bytes));
-        for (stamp, command) in commands {
+        if store.state.supports(Feature::MajorityQuota) {
+            run(&mut store, Command::MajorityCapacity(majority_quota::capacity(bytes)));
+        }
+        for (stamp, command) in log.commands {
             let scope = SnapshotScope::Server;
             let state = State::decode(&store.state.encode(scope), scope).unwrap();
             let before = store.state.usage();

@@ -15,8 +15,8 @@ use remora_model::{ClusterTime, KeyRange};
 
 use crate::{
     Admission, Autopilot, Behavior, CatalogOp, Command, DeleteRange, EventDef, Key, KvCommand,
-    NodeDef, PRESENCE_CHECK, Put, QueryDef, QueryTarget, QueryTemplate, RangeQuery, ServiceCheck,
-    SessionDef, Settings, SortBy, TokenDef, TokenPut,
+    LEVEL, NodeDef, PRESENCE_CHECK, Put, QueryDef, QueryTarget, QueryTemplate, RangeQuery,
+    ServiceCheck, SessionDef, Settings, SortBy, TokenDef, TokenPut,
 };
 
 pub const KEYS: [&[u8]; 7] = [b"a", b"a/b", b"a/c", b"a0", b"b", b"b/\xff", b"\xff"];
@@ -28,8 +28,18 @@ pub const ADDRESSES: [IpAddr; 2] =
 pub const INSTANCES: [&str; 3] = ["i1", "i2", "i3"];
 pub const CHECKS: [&str; 4] = ["c1", "c2", "c3", PRESENCE_CHECK];
 
-fn one_of<T: Copy + std::fmt::Debug + 'static>(all: &'static [T]) -> impl Strategy<Value = T> {
+pub fn one_of<T: Copy + std::fmt::Debug + 'static>(all: &'static [T]) -> impl Strategy<Value = T> {
     proptest::sample::select(all)
+}
+
+/// Generates the current feature level, or that of a release whose logs must still apply.
+pub fn level() -> impl Strategy<Value = u32> {
+    prop_oneof![Just(LEVEL), one_of(&[1, 3, 4, 6, 7, 8])]
+}
+
+/// Generates the feature level of an agent. Most can join any cluster.
+fn agent_level() -> impl Strategy<Value = u32> {
+    prop_oneof![2 => Just(LEVEL), 1 => level()]
 }
 
 pub fn key() -> impl Strategy<Value = Key> {
@@ -50,11 +60,11 @@ pub fn value() -> impl Strategy<Value = Bytes> {
     one_of(&["", "1", "2"]).prop_map(Bytes::from)
 }
 
-fn lease() -> impl Strategy<Value = LeaseId> {
+pub fn lease() -> impl Strategy<Value = LeaseId> {
     (0..4i64).prop_map(LeaseId)
 }
 
-fn agent() -> impl Strategy<Value = NodeId> {
+pub fn agent() -> impl Strategy<Value = NodeId> {
     (1..6u64).prop_map(NodeId)
 }
 
@@ -256,7 +266,7 @@ fn put_check() -> impl Strategy<Value = CatalogOp> {
 pub fn admission() -> impl Strategy<Value = Admission> {
     let role = one_of(&[Role::Server, Role::Edge, Role::Edge, Role::Relay]);
     let token = prop_oneof![4 => token_id().prop_map(Some), 1 => Just(None)];
-    let of = (one_of(&NODES), 1..6u128, role, 8300..8302u16, 1..3u32, token);
+    let of = (one_of(&NODES), 1..6u128, role, 8300..8302u16, agent_level(), token);
     of.prop_map(|(name, nonce, role, port, level, token)| Admission {
         name: NodeName::new(name).unwrap(),
         nonce,
@@ -274,15 +284,19 @@ fn token_id() -> impl Strategy<Value = TokenId> {
     prop_oneof![1u64..3, 1u64..6].prop_map(TokenId)
 }
 
-fn token_command() -> impl Strategy<Value = Command> {
+pub fn token_put() -> impl Strategy<Value = TokenPut> {
     let role = one_of(&[Role::Server, Role::Edge, Role::Relay]);
     let ttl = proptest::option::of((1..90u64).prop_map(Duration::from_millis));
     let uses = proptest::option::of(0..3u64);
+    (token_id(), role, ttl, uses).prop_map(|(id, role, ttl, uses)| {
+        let def = TokenDef { id, role, public: Bytes::from_static(&[4; 65]) };
+        TokenPut { def, ttl, uses }
+    })
+}
+
+fn token_command() -> impl Strategy<Value = Command> {
     prop_oneof![
-        3 => (token_id(), role, ttl, uses).prop_map(|(id, role, ttl, uses)| {
-            let def = TokenDef { id, role, public: Bytes::from_static(&[4; 65]) };
-            Command::TokenPut(TokenPut { def, ttl, uses })
-        }),
+        3 => token_put().prop_map(Command::TokenPut),
         1 => token_id().prop_map(Command::TokenRetire),
     ]
 }
@@ -291,7 +305,7 @@ fn member_command() -> impl Strategy<Value = Command> {
     let agents = || proptest::collection::vec(agent(), 0..3);
     prop_oneof![
         4 => admission().prop_map(Command::AddMember),
-        1 => (agent(), 8300..8302u16, 1..3u32).prop_map(|(id, port, level)| Command::UpdateMember {
+        1 => (agent(), 8300..8302u16, agent_level()).prop_map(|(id, port, level)| Command::UpdateMember {
             id,
             peer_addr: ([127, 0, 0, 1], port).into(),
             client_urls: Vec::new(),
@@ -305,7 +319,7 @@ fn member_command() -> impl Strategy<Value = Command> {
         1 => (1..3u32).prop_map(|voters| {
             Command::Settings(Settings { voters, ..Settings::default() })
         }),
-        1 => (0..3u32).prop_map(Command::RaiseFeatureLevel),
+        1 => level().prop_map(Command::RaiseFeatureLevel),
     ]
 }
 
@@ -354,8 +368,8 @@ fn query_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Generates any command, with the cluster time of its proposal. The time may lie before that of
-/// the previous command, as after a change of the leader.
+/// Generates a command that the model knows, with the cluster time of its proposal. The time may lie
+/// before that of the previous command, as after a change of the leader.
 pub fn command() -> impl Strategy<Value = (ClusterTime, Command)> {
     let ops = proptest::collection::vec(catalog_op(), 1..4);
     let command = prop_oneof![

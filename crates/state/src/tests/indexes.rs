@@ -8,7 +8,8 @@ use proptest::prelude::*;
 use remora_model::Folded;
 
 use super::TestStore;
-use super::commands::{KEYS, NODES, PREFIXES, SERVICES, catalog_op, command, key_command};
+use super::commands::{KEYS, NODES, PREFIXES, SERVICES, catalog_op, key_command};
+use super::logs::short_log;
 use crate::{Command, InstanceRow, State, Topic};
 
 fn topics() -> Vec<Topic> {
@@ -167,18 +168,16 @@ fn check(store: &mut TestStore, command: Command, exact: bool) -> Result<(), Tes
     };
     let presences_changed = agent_health(&before) != agent_health(after);
     prop_assert!(touched.contains(&Topic::Presences) || !presences_changed);
-    prop_assert_eq!(touched.contains(&Topic::All), !changes.rows.is_empty());
+    prop_assert_eq!(touched.contains(&Topic::All), after.index() != before.index());
     Ok(())
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
     #[test]
-    fn indexes_advance_and_wake_when_results_change(
-        commands in proptest::collection::vec(command(), 0..40)
-    ) {
-        let mut store = TestStore::founded();
-        for (_, command) in commands {
+    fn indexes_advance_and_wake_when_results_change(log in short_log()) {
+        let mut store = TestStore::founded_at(log.level);
+        for (_, command) in log.commands {
             check(&mut store, command, false)?;
         }
     }

@@ -7,7 +7,8 @@ use proptest::prelude::*;
 use remora_model::{ClusterTime, Folded, ServiceDef, Source, limits};
 
 use super::TestStore;
-use super::commands::{SERVICES, catalog_op, command};
+use super::commands::{SERVICES, catalog_op};
+use super::logs::short_log;
 use crate::{CatalogOp, Command, InstanceKey, NodeDef, SnapshotScope, State};
 
 /// Returns the known services whose index differs between the states.
@@ -57,12 +58,12 @@ proptest! {
 
     #[test]
     fn changed_services_are_complete_between_any_two_states(
-        commands in proptest::collection::vec(command(), 1..40),
+        log in short_log(),
         reload_at in 0_usize..40,
     ) {
-        let mut store = TestStore::founded();
+        let mut store = TestStore::founded_at(log.level);
         let mut states = vec![store.state.clone()];
-        for (nth, (_, command)) in commands.into_iter().enumerate() {
+        for (nth, (_, command)) in log.commands.into_iter().enumerate() {
             if nth == reload_at {
                 let bytes = store.state.encode(SnapshotScope::Server);
                 store.state = State::decode(&bytes, SnapshotScope::Server).unwrap();

@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 use remora_model::{Applied, ClusterTime, Folded, KeyRange, Revision, limits};
 
-use super::commands::{NODES, SERVICES, commands};
+use super::commands::{NODES, SERVICES};
+use super::logs::{Log, log};
 use super::{TestStore, put};
 use crate::{
     Command, DeleteRange, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, Proposal,
@@ -178,10 +179,9 @@ fn a_large_revision_is_sent_in_parts_that_fit_a_frame() {
 
 proptest! {
     #[test]
-    fn replicas_converge_from_any_snapshot(
-        commands in commands(), cut in any::<prop::sample::Index>()
-    ) {
-        let mut store = TestStore::founded();
+    fn replicas_converge_from_any_snapshot(log in log(), cut in any::<prop::sample::Index>()) {
+        let Log { level, commands } = log;
+        let mut store = TestStore::founded_at(level);
         let cut = cut.index(commands.len() + 1);
         let mut server = None;
         for (n, (stamp, command)) in commands.iter().cloned().enumerate() {
@@ -223,10 +223,10 @@ proptest! {
     }
 
     #[test]
-    fn a_cloned_state_never_changes(commands in commands()) {
-        let mut store = TestStore::founded();
+    fn a_cloned_state_never_changes(log in log()) {
+        let mut store = TestStore::founded_at(log.level);
         let mut taken = Vec::new();
-        for (stamp, command) in commands {
+        for (stamp, command) in log.commands {
             taken.push((store.state.clone(), store.state.encode(Scope::Server)));
             store.apply(stamp, command);
         }

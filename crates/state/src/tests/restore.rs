@@ -12,7 +12,9 @@ use remora_model::{
 };
 
 use super::TestStore;
-use super::commands::{PREFIXES, commands};
+use super::commands::PREFIXES;
+use super::logs::{log, log_at};
+use super::replacement::{self, BACKUP, FLOOR, replace};
 use crate::{
     BackupError, BackupReader, Behavior, CatalogOp, Command, CommandRejected, Key, KeyRow,
     KvCommand, LEVEL, Lock, NodeDef, Outcome, Put, RangeQuery, SessionDef, SnapshotScope as Scope,
@@ -37,14 +39,6 @@ pub(super) fn stage(store: &mut TestStore, id: u128, bytes: &[u8], piece: usize)
 pub(super) fn restore(store: &mut TestStore, bytes: &[u8], piece: usize) -> Outcome {
     stage(store, 7, bytes, piece);
     store.apply(store.state.stamp(), Command::Restore { id: 7, lineage: 99 })
-}
-
-fn store(commands: Vec<(ClusterTime, Command)>) -> TestStore {
-    let mut store = TestStore::founded();
-    for (stamp, command) in commands {
-        store.apply(stamp, command);
-    }
-    store
 }
 
 /// Returns what a backup restores: keys with their leases, and catalog entries that no agent runs.
@@ -104,12 +98,14 @@ fn content_with(state: &State, keys: Vec<(Key, KeyRow)>) -> String {
 proptest! {
     #[test]
     fn a_restore_reproduces_the_backup(
-        saved in commands(),
-        there in commands(),
+        saved in log(),
+        there in log(),
         piece in 1usize..2000,
     ) {
-        let saved = store(saved).state;
-        let mut store = store(there);
+        // A cluster restores no backup of a later feature level.
+        let (saved, there) = if saved.level <= there.level { (saved, there) } else { (there, saved) };
+        let saved = saved.replay().state;
+        let mut store = there.replay();
         let before = store.state.clone();
         // A name can't be both an agent's node here and a node without an agent in the backup.
         let names = || before.catalog.nodes.iter().filter(|(_, node)| node.row.def.agent.is_some());
@@ -167,21 +163,52 @@ proptest! {
         prop_assert_eq!(again.encode(Scope::Server), bytes);
     }
 
+    /// A replacement also keeps the current locks, so its keys are not simply those of the backup.
+    #[test]
+    fn a_replacement_keeps_the_members_and_gives_all_replicas_the_same_state(
+        saved in log(),
+        there in log_at(Just(LEVEL)),
+        is_own_backup in any::<bool>(),
+    ) {
+        let mut saved = saved.replay().state;
+        if !is_own_backup {
+            saved.identity.cluster += 1;
+        }
+        let mut store = there.replay();
+        let before = store.state.clone();
+        let entries = store.entries.len();
+        let outcome = replace(&mut store, BACKUP, &backup(&saved), replacement::at(FLOOR));
+        let is_restored = matches!(outcome, Outcome::Restored { .. });
+        prop_assert!(is_restored, "{outcome:?}");
+        let state = &store.state;
+        prop_assert!(state.members().eq(before.members()));
+        prop_assert!(state.tokens().eq(before.tokens()));
+        prop_assert!(state.index() >= FLOOR && state.revision().unsigned_abs() >= FLOOR);
+
+        let mut edge = State::decode(&before.encode(Scope::Server), Scope::Shared).unwrap();
+        for entry in store.entries.iter().skip(entries) {
+            edge.apply_changes(&entry.shared());
+        }
+        prop_assert_eq!(edge.checksum(Scope::Shared), state.checksum(Scope::Shared));
+        let bytes = state.encode(Scope::Server);
+        prop_assert_eq!(State::decode(&bytes, Scope::Server).unwrap().encode(Scope::Server), bytes);
+    }
+
     #[test]
     fn a_damaged_or_cut_backup_changes_nothing(
-        saved in commands(),
-        there in commands(),
+        saved in log(),
+        there in log(),
         at in any::<prop::sample::Index>(),
         cut in any::<bool>(),
     ) {
-        let mut bytes = backup(&store(saved).state);
+        let mut bytes = backup(&saved.replay().state);
         let at = at.index(bytes.len());
         if cut {
             bytes.truncate(at.max(1));
         } else {
             bytes[at] ^= 0x10;
         }
-        let mut store = store(there);
+        let mut store = there.replay();
         let (before, index) = (content(&store.state), store.state.index());
         let outcome = restore(&mut store, &bytes, 500);
         let refused = matches!(outcome, Outcome::Refused(CommandRejected::Restore(_)));

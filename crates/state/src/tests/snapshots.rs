@@ -11,26 +11,18 @@ use remora_model::{
     Source, TokenId,
 };
 
-use super::TestStore;
-use super::commands::{ADDRESSES, commands};
+use super::commands::ADDRESSES;
+use super::logs::{Log, log};
 use crate::snapshot::format::{MAGIC, SECTION_HEAD, section_crc};
 use crate::{
-    Alarm, AlarmKind, Autopilot, CatalogOp, Command, Decoder, KvCommand, NodeDef, Put, SessionDef,
-    SnapshotError, SnapshotScope as Scope, State, TokenDef, TokenPut, presence_check,
+    Alarm, AlarmKind, Autopilot, CatalogOp, Command, Decoder, KvCommand, LEVEL, NodeDef, Put,
+    SessionDef, SnapshotError, SnapshotScope as Scope, State, TokenDef, TokenPut, presence_check,
 };
-
-fn store(commands: Vec<(ClusterTime, Command)>) -> TestStore {
-    let mut store = TestStore::founded_at(1);
-    for (stamp, command) in commands {
-        store.apply(stamp, command);
-    }
-    store
-}
 
 proptest! {
     #[test]
-    fn a_snapshot_round_trips(commands in commands()) {
-        let state = store(commands).state;
+    fn a_snapshot_round_trips(log in log()) {
+        let state = log.replay().state;
         let (server, shared) = (state.encode(Scope::Server), state.encode(Scope::Shared));
         let again = State::decode(&server, Scope::Server).unwrap();
         prop_assert_eq!(again.encode(Scope::Server), server.clone());
@@ -44,37 +36,37 @@ proptest! {
 
     /// Derived tables aren't part of a snapshot, and are built by other code than `apply_changes`.
     #[test]
-    fn a_loaded_snapshot_answers_queries_like_the_original(commands in commands()) {
-        let state = store(commands).state;
+    fn a_loaded_snapshot_answers_queries_like_the_original(log in log()) {
+        let state = log.replay().state;
         let again = State::decode(&state.encode(Scope::Server), Scope::Server).unwrap();
         prop_assert_eq!(derived(&again), derived(&state));
     }
 
     #[test]
     fn every_flipped_bit_is_found(
-        commands in commands(),
+        log in log(),
         at in any::<prop::sample::Index>(),
         bit in 0..8,
     ) {
-        let mut bytes = store(commands).state.encode(Scope::Server);
+        let mut bytes = log.replay().state.encode(Scope::Server);
         let at = at.index(bytes.len());
         bytes[at] ^= 1u8 << bit;
         prop_assert!(State::decode(&bytes, Scope::Server).is_err(), "byte {at}, bit {bit}");
     }
 
     #[test]
-    fn every_truncation_is_detected(commands in commands(), at in any::<prop::sample::Index>()) {
-        let bytes = store(commands).state.encode(Scope::Server);
+    fn every_truncation_is_detected(log in log(), at in any::<prop::sample::Index>()) {
+        let bytes = log.replay().state.encode(Scope::Server);
         let at = at.index(bytes.len());
         prop_assert!(State::decode(&bytes[..at], Scope::Server).is_err(), "cut at {at}");
     }
 
     #[test]
     fn pieces_of_any_length_make_the_same_state(
-        commands in commands(),
+        log in log(),
         lengths in proptest::collection::vec(1usize..300, 1..50),
     ) {
-        let bytes = store(commands).state.encode(Scope::Server);
+        let bytes = log.replay().state.encode(Scope::Server);
         let mut decoder = Decoder::new(Scope::Server);
         let (mut rest, mut lengths) = (&bytes[..], lengths.iter().cycle());
         while !rest.is_empty() {
@@ -100,11 +92,11 @@ proptest! {
     /// Invalid data with a correct checksum must not cause a panic either.
     #[test]
     fn garbage_with_a_valid_checksum_never_panics(
-        commands in commands(),
+        log in log(),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
     ) {
-        let mut bytes = store(commands).state.encode(Scope::Server);
+        let mut bytes = log.replay().state.encode(Scope::Server);
         let at = at.index(bytes.len());
         bytes[at] = byte;
         let mut sealed = bytes.clone();
@@ -185,7 +177,8 @@ fn equal_strings_are_shared_after_loading() {
         presence_ttl: Duration::from_secs(10),
     };
     ops.insert(0, CatalogOp::PutNode(def));
-    let state = store(vec![(ClusterTime(1), Command::Catalog(ops))]).state;
+    let commands = vec![(ClusterTime(1), Command::Catalog(ops))];
+    let state = Log { level: LEVEL, commands }.replay().state;
     let again = State::decode(&state.encode(Scope::Shared), Scope::Shared).unwrap();
     let rows: Vec<_> = again.instances_on_node(&node).collect();
     let [one, two] = rows[..] else { panic!("{rows:?}") };
@@ -200,7 +193,7 @@ fn a_large_state_comes_in_small_pieces() {
         let (key, value) = (Bytes::from(format!("k{n}")), Bytes::from(vec![7; 100]));
         (ClusterTime(u64::from(n)), Command::Kv(KvCommand::Set { key, value, flags: 0, cas: None }))
     };
-    let state = store((0..2000).map(set).collect()).state;
+    let state = Log { level: LEVEL, commands: (0..2000).map(set).collect() }.replay().state;
     let (mut pieces, mut longest) = (0, 0);
     let Ok(()) = state.encode_to(Scope::Server, |piece| {
         pieces += 1;
@@ -299,7 +292,7 @@ fn sample() -> State {
         Command::Alarm { alarm: Alarm { kind: AlarmKind::Corrupt, member: NodeId(1) }, on: true },
     ];
     let stamps = (1..).map(|n| ClusterTime(n * 1000));
-    store(stamps.zip(commands).collect()).state
+    Log { level: 1, commands: stamps.zip(commands).collect() }.replay().state
 }
 
 /// Released formats are frozen. If this test fails, add a new version and keep a reader for the old

@@ -8,7 +8,8 @@ use proptest::prelude::*;
 use remora_model::{ClusterTime, Folded, Health, NodeId};
 
 use super::TestStore;
-use super::commands::{catalog_op, command};
+use super::commands::{catalog_op, level};
+use super::logs::{any_command, log_of, valid_at};
 use super::views::apply;
 use crate::{Change, CheckKey, Command, InstanceKey, InstanceRow, SnapshotScope, State};
 
@@ -50,15 +51,16 @@ fn health_of(state: &State, agent: NodeId) -> Vec<crate::AgentHealth<'_>> {
     state.agent_health().filter(|health| health.agent == agent).collect()
 }
 
-fn any_command() -> impl Strategy<Value = (ClusterTime, Command)> {
-    prop_oneof![command(), catalog_op().prop_map(|op| (ClusterTime(0), Command::Catalog(vec![op])))]
+fn command() -> impl Strategy<Value = (ClusterTime, Command)> {
+    let of_catalog = catalog_op().prop_map(|op| (ClusterTime(0), Command::Catalog(vec![op])));
+    prop_oneof![any_command(), of_catalog]
 }
 
 proptest! {
     #[test]
-    fn summaries_match_a_full_scan(commands in proptest::collection::vec(any_command(), 0..60)) {
-        let mut store = TestStore::founded();
-        for (stamp, command) in commands {
+    fn summaries_match_a_full_scan(log in log_of(level(), proptest::collection::vec(command(), 0..60))) {
+        let mut store = TestStore::founded_at(log.level);
+        for (stamp, command) in log.commands {
             store.apply(stamp, command);
             assert_summaries(&store.state);
         }
@@ -76,12 +78,13 @@ proptest! {
 
     #[test]
     fn every_agent_whose_health_differs_is_reported(
-        batches in proptest::collection::vec(proptest::collection::vec(any_command(), 1..4), 0..30),
+        level in level(),
+        batches in proptest::collection::vec(proptest::collection::vec(command(), 1..4), 0..30),
     ) {
-        let mut store = TestStore::founded();
+        let mut store = TestStore::founded_at(level);
         for batch in batches {
             let old = store.state.clone();
-            for (stamp, command) in batch {
+            for (stamp, command) in valid_at(level, batch) {
                 store.apply(stamp, command);
             }
             let new = &store.state;

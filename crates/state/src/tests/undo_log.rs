@@ -9,7 +9,8 @@ use proptest::prelude::*;
 
 use remora_model::{ClusterTime, KeyRange, Revision};
 
-use super::commands::{KEYS, command, key, key_command, range};
+use super::commands::{KEYS, key, key_command, level, range};
+use super::logs::any_command;
 use super::{TestStore, put};
 use crate::mvcc::history::ANCHOR_INTERVAL;
 use crate::mvcc::quota_usage;
@@ -115,10 +116,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
     fn commands_leave_the_same_past_as_in_a_table_of_versions(
-        steps in vec((prop_oneof![key_command().boxed(), command().prop_map(|it| it.1).boxed()], range()), 1..80)
+        level in level(),
+        steps in vec((prop_oneof![key_command().boxed(), any_command().prop_map(|it| it.1).boxed()], range()), 1..80)
     ) {
-        let (mut store, mut table) = (TestStore::founded(), VersionTable::default());
-        for (step, (command, range)) in steps.into_iter().enumerate() {
+        let (mut store, mut table) = (TestStore::founded_at(level), VersionTable::default());
+        let steps = steps.into_iter().filter(|(command, _)| command.min_level() <= level);
+        for (step, (command, range)) in steps.enumerate() {
             store.apply(ClusterTime(0), command);
             table.apply(store.entries.last().unwrap());
             if step % 8 == 7 {

@@ -14,11 +14,12 @@ use remora_model::{
 };
 
 use super::TestStore;
-use super::commands::{NODES, SERVICES, catalog_op, command};
+use super::commands::{NODES, SERVICES, catalog_op, level};
 use super::links::{link_row, update_link, web_at};
+use super::logs::{any_command, link_update, valid_at};
 use super::replication::dump;
 use crate::{
-    CatalogOp, Change, Changes, Command, Extent, LinkRow, SnapshotScope, State, StateDiff,
+    CatalogOp, Change, Changes, Command, Extent, LEVEL, SnapshotScope, State, StateDiff,
     ViewChanges,
 };
 
@@ -81,7 +82,11 @@ pub fn follow(agent: &mut State, old: &State, new: &State) {
 
 /// Returns a cluster with an edge that has the first policy, and a relay that has both.
 fn cluster(default: DefaultPolicy, edge: &str, rules: [&str; 2]) -> TestStore {
-    let mut store = TestStore::founded();
+    cluster_at(LEVEL, default, edge, rules)
+}
+
+fn cluster_at(level: u32, default: DefaultPolicy, edge: &str, rules: [&str; 2]) -> TestStore {
+    let mut store = TestStore::founded_at(level);
     store.apply(ClusterTime(0), Command::Acl(AclCommand::Enable { default, created: 0 }));
     let mut rows = vec![policy(POLICIES[0], rules[0]), policy(POLICIES[1], rules[1])];
     rows.extend(agent(EDGE, edge, Role::Edge, &POLICIES[..1]));
@@ -104,18 +109,8 @@ fn rules() -> impl Strategy<Value = String> {
 /// Generates commands in batches, each of which an upstream sends as one change.
 fn batches() -> impl Strategy<Value = Vec<Vec<(ClusterTime, Command)>>> {
     let of_catalog = catalog_op().prop_map(|op| (ClusterTime(0), Command::Catalog(vec![op])));
-    vec(vec(prop_oneof![1 => command(), 3 => of_catalog, 3 => link_update()], 1..6), 1..40)
-}
-
-/// Generates a change of a link's catalog, or now and then its removal.
-fn link_update() -> impl Strategy<Value = (ClusterTime, Command)> {
-    (catalog_op(), 0..60_u32).prop_map(|(mut op, die)| {
-        if let CatalogOp::PutNode(def) = &mut op {
-            def.agent = None;
-        }
-        let row = (die > 0).then(|| LinkRow { position: u32::from(die == 1), ..link_row() });
-        (ClusterTime(0), update_link(vec![op], row))
-    })
+    let of_link = link_update().prop_map(|command| (ClusterTime(0), command));
+    vec(vec(prop_oneof![1 => any_command(), 3 => of_catalog, 3 => of_link], 1..6), 1..40)
 }
 
 /// Checks that an edge has no row beyond its permissions, and answers permitted queries like the
@@ -173,15 +168,16 @@ proptest! {
         default in select(vec![DefaultPolicy::Deny, DefaultPolicy::Deny, DefaultPolicy::Allow]),
         name in select(vec!["N2", "edge"]),
         rules in [rules(), rules()],
+        level in level(),
         batches in batches(),
     ) {
-        let mut store = cluster(default, name, [&rules[0], &rules[1]]);
+        let mut store = cluster_at(level, default, name, [&rules[0], &rules[1]]);
         let mut edge = first_state(&store.state, EDGE);
         let mut relay = first_state(&store.state, RELAY);
         let mut behind_relay = first_state(&relay, EDGE);
         for batch in batches {
             let (old, old_relay) = (store.state.clone(), relay.clone());
-            for (stamp, command) in batch {
+            for (stamp, command) in valid_at(level, batch) {
                 store.apply(stamp, command);
             }
             let new = &store.state;
