@@ -15,7 +15,7 @@ use crate::{
 proptest! {
     #[test]
     fn commands_match_the_model(commands in commands()) {
-        let (mut store, mut model) = (TestStore::founded_at(1), Model::founded(&founder()));
+        let (mut store, mut model) = (TestStore::founded(), Model::founded(&founder()));
         for (stamp, command) in commands {
             let expected = model.apply(stamp, &command);
             let outcome = store.apply(stamp, command.clone());
@@ -32,7 +32,7 @@ proptest! {
         commands in commands(),
         queries in proptest::collection::vec(query(), 20),
     ) {
-        let (mut store, mut model) = (TestStore::founded_at(1), Model::founded(&founder()));
+        let (mut store, mut model) = (TestStore::founded(), Model::founded(&founder()));
         for (stamp, command) in commands {
             model.apply(stamp, &command);
             store.apply(stamp, command);
@@ -81,6 +81,9 @@ fn same_rows(state: &State, model: &Model) {
     let upstreams = state.members().filter(|member| member.role != Role::Edge);
     assert!(state.servers_and_relays().eq(upstreams));
 
+    for member in state.members() {
+        assert_eq!(state.token_of(member.id), model.member_tokens.get(&member.id).copied());
+    }
     for (id, found) in model.lost.all() {
         assert_eq!(state.lost_member(id).map(|lost| &**lost), Some(&found.value));
     }

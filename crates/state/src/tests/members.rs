@@ -3,7 +3,7 @@
 use remora_model::{ClusterTime, Member, NodeId, Role, TokenId};
 
 use super::model::{Decision, Model};
-use crate::{Admission, CommandRejected, Outcome, TokenPut, TokenRow};
+use crate::{Admission, CommandRejected, Outcome, TokenDef, TokenPut, TokenRow};
 
 impl Model {
     pub fn member(&self, id: NodeId) -> Result<Member, CommandRejected> {
@@ -50,8 +50,7 @@ impl Model {
             (member.nonce, serves(member.role)) == (admission.nonce, serves(admission.role))
         });
         let same_name = |member: &&Member| member.name.folded() == admission.name.folded();
-        let is_new = known.is_none() && !members.iter().any(|member| same_name(&member));
-        self.check_token(admission, known.is_none(), is_new)?;
+        self.check_token(admission, known, members.iter().find(same_name))?;
         for other in members.iter().filter(same_name) {
             if Some(other.id) == known.map(|known| known.id) {
                 continue;
@@ -74,17 +73,56 @@ impl Model {
             }
         };
         self.put_member(member(id, admission));
+        if admission.role == Role::Server {
+            self.former_servers.remove(&admission.name.folded());
+        }
+        if let Some(token) = admission.token {
+            self.changed |= self.member_tokens.insert(id, token) != Some(token);
+        }
         Ok(Outcome::Admitted { id, cluster: 1 })
     }
 
-    pub fn check_token(
+    /// Notes the token of a server that is being removed, unless that is retired.
+    pub fn remember_server(&mut self, id: NodeId) {
+        if let Ok(member) = self.member(id)
+            && member.role == Role::Server
+            && let Some(token) = self.member_tokens.get(&id)
+            && self.tokens.get(token).is_some_and(|found| !found.value.offline)
+        {
+            self.former_servers.insert(member.name.folded(), *token);
+        }
+    }
+
+    /// Returns true if the agent comes back with the token that it has joined with. `known` is the
+    /// agent with its nonce, and `namesake` the one with its name.
+    fn is_returning(
+        &self,
+        admission: &Admission,
+        token: &TokenDef,
+        known: Option<&Member>,
+        namesake: Option<&Member>,
+    ) -> bool {
+        let has_token = |member: &Member| self.member_tokens.get(&member.id) == Some(&token.id);
+        if let Some(known) = known {
+            return has_token(known) && namesake.is_none_or(has_token);
+        }
+        if admission.role != Role::Server {
+            return token.role != Role::Server && namesake.is_some_and(has_token);
+        }
+        match namesake.filter(|member| self.members.has(&member.id)) {
+            Some(member) => member.role == Role::Server && has_token(member),
+            None => self.former_servers.get(&admission.name.folded()) == Some(&token.id),
+        }
+    }
+
+    fn check_token(
         &mut self,
         admission: &Admission,
-        asks_first: bool,
-        is_new: bool,
+        known: Option<&Member>,
+        namesake: Option<&Member>,
     ) -> Result<(), CommandRejected> {
         let Some(id) = admission.token else {
-            return if asks_first { Err(CommandRejected::TokenNeeded) } else { Ok(()) };
+            return if known.is_none() { Err(CommandRejected::TokenNeeded) } else { Ok(()) };
         };
         let Some(mut row) = self.tokens.get(&id).map(|found| found.value) else {
             return Err(CommandRejected::NoToken(id));
@@ -100,7 +138,7 @@ impl Model {
         if !fits.contains(&(token, asked)) {
             return Err(CommandRejected::TokenRole { token, asked });
         }
-        let binds = if token == Role::Server { asks_first } else { is_new };
+        let binds = !self.is_returning(admission, &row.def, known, namesake);
         if binds && row.ends.is_some_and(|ends| self.stamp >= ends) {
             return Err(CommandRejected::TokenExpired(id));
         }
@@ -134,6 +172,7 @@ impl Model {
                 self.tokens.remove(self.index + 1, &other);
             }
         }
+        self.former_servers.retain(|_, token| *token != id);
         if ends_founding {
             self.founding = None;
         }

@@ -1,5 +1,7 @@
 //! A deliberately simple model of the state: lists of events, every answer found by scanning.
+//! It has the rules of the current feature level only.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,8 +15,8 @@ use super::members::member;
 use super::table::Table;
 use crate::{
     ABSENT, Admission, AutopilotRow, CatalogOp, CheckKey, Command, CommandRejected, EventDef,
-    InstanceKey, Key, KvCommand, Lock, NodeDef, Outcome, PRESENCE_CHECK, Put, QueryDef, SessionDef,
-    Settings, TokenRow, presence_check,
+    InstanceKey, Key, KvCommand, LEVEL, Lock, NodeDef, Outcome, PRESENCE_CHECK, Put, QueryDef,
+    SessionDef, Settings, TokenRow, presence_check,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -52,6 +54,10 @@ pub struct Model {
     pub members: Table<NodeId, Member>,
     pub lost: Table<NodeId, Member>,
     pub tokens: Table<TokenId, TokenRow>,
+    /// The token with which each agent has last joined. Ids are not reused, so no entry is removed.
+    pub member_tokens: BTreeMap<NodeId, TokenId>,
+    /// The tokens of removed servers, by name.
+    pub former_servers: BTreeMap<Folded, TokenId>,
     pub founding: Option<TokenId>,
     pub next_node: u64,
     pub settings: Settings,
@@ -67,9 +73,9 @@ pub type Decision = Result<Outcome, CommandRejected>;
 impl Model {
     /// Returns the model of a new cluster with one member.
     pub fn founded(founder: &Admission) -> Model {
-        let mut model = Model { index: 1, revision: 1, next_node: 2, level: 1, ..Model::default() };
-        model.settings.quota = remora_model::limits::QUOTA;
-        model.members.put(1, &NodeId(1), Member { level: 1, ..member(NodeId(1), founder) });
+        let mut model =
+            Model { index: 1, revision: 1, next_node: 2, level: LEVEL, ..Model::default() };
+        model.members.put(1, &NodeId(1), member(NodeId(1), founder));
         for def in super::trust().offline {
             let founds = (def.role == Role::Server).then_some(def.id);
             model.founding = founds.or(model.founding);
@@ -130,6 +136,7 @@ impl Model {
                 if !self.lost.has(id) {
                     self.member(*id)?;
                 }
+                self.remember_server(*id);
                 self.remove_nodes_of(*id);
                 self.remove_member(*id);
                 Ok(Outcome::Done)
@@ -394,6 +401,14 @@ impl Model {
     }
 
     fn put_node(&mut self, def: &NodeDef) -> Result<(), CommandRejected> {
+        if let Some(agent) = def.agent
+            && agent.0 < self.next_node
+            && !self.members.has(&agent)
+            && !self.lost.has(&agent)
+            && self.nodes_of(&[agent]).is_empty()
+        {
+            return Err(CommandRejected::NoMember(agent));
+        }
         let name = Folded::new(&def.name);
         let old = self.nodes.get(&name).map(|old| old.value);
         let mut def = def.clone();
