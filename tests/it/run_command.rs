@@ -296,6 +296,33 @@ fn the_before_step_runs_under_a_lock_and_must_succeed() {
 }
 
 #[test]
+fn an_instance_without_a_check_is_listed_only_once_its_app_has_started() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let config = "services: [{ name: web, port: 80 }]";
+    let options = ["--before", "echo migrates; while ! test -e migrated; do sleep 0.1; done"];
+    let app = RunProcess::start(&server, config, &options, &["sleep", "600"]);
+    app.wait_for_output("migrates\n");
+    let count = |path: &str| server.client().get(path).unwrap().json().as_array().unwrap().len();
+    assert_eq!(count("/v1/health/service/web"), 1);
+    assert_eq!(count("/v1/health/service/web?passing"), 0);
+    fs::write(app.path("migrated"), "").unwrap();
+    eventually("it is listed", TIMEOUT, || {
+        if count("/v1/health/service/web?passing") == 1 { Ok(()) } else { Err(app.read("log")) }
+    });
+}
+
+#[test]
+fn an_app_starts_although_it_needs_instances_of_its_own_agent() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let config = "services: [{ name: db, port: 5432 }, { name: peer, port: 7000 }]\n\
+                  templates: [{ contents: \"{{ service('peer') | length }}\", destination: peers, \
+                  min_instances: 1 }]";
+    let mut job = RunProcess::start(&server, config, &["--wait-for", "db"], &["cat", "peers"]);
+    assert_eq!(job.code(), Some(0), "{}", job.read("log"));
+    assert_eq!(job.read("out"), "1");
+}
+
+#[test]
 fn a_job_ends_although_its_agent_has_lost_the_cluster() {
     let mut server = Agent::start(AgentSpec::server("server"));
     let config = "services: [{ name: job }]";

@@ -14,7 +14,7 @@ use remora_state::{NodeDef, PRESENT, State, presence_check};
 
 use super::local_state::{Check, Edit, LocalState};
 use super::reload::{Configured, configure};
-use super::{RegistrationError, validate};
+use super::{RegistrationError, app_start, validate};
 
 /// The settings of this agent's node, and its configured services.
 #[derive(Debug, Clone)]
@@ -38,7 +38,8 @@ pub struct Config {
     pub peer_port: u16,
     /// True if checks that are registered by API may run programs on this host.
     pub exec_checks: bool,
-    /// True if the app starts and stops with the agent.
+    /// True if the app starts and stops with the agent. The configured instances are then out of
+    /// service until `Registration::release_instances`.
     pub supervises_app: bool,
     /// For how long a check that has turned critical runs every second.
     pub recovery: Duration,
@@ -77,6 +78,11 @@ impl Config {
         local.configured = Configured { services: self.services, node_checks: self.checks }.into();
         for edit in configure(&local, &State::default(), &local.configured)? {
             local.edit(edit);
+        }
+        if self.supervises_app {
+            for edit in app_start::hold(&local) {
+                local.edit(edit);
+            }
         }
         Ok(local)
     }

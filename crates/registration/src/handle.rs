@@ -31,6 +31,7 @@ pub(super) enum Request {
     Local(LocalRequest, Answer),
     Report { check: Arc<str>, status: Health, output: String, answer: Answer },
     ResetChecks(Answer),
+    ReleaseInstances(Option<Folded>, Answer),
 }
 
 /// A handle to this agent's registrations. Each call returns once the catalog contains its effect,
@@ -187,6 +188,15 @@ impl Registration {
     /// they have checked is gone. The catalog follows before any later request.
     pub async fn reset_checks(&self) -> Result<(), RegistrationError> {
         self.send(Request::ResetChecks).await
+    }
+
+    /// Puts the instances in service that have waited for the start of the app: those of `service`,
+    /// or else all. Does not wait for the catalog, which follows as soon as it is available.
+    pub async fn release_instances(
+        &self,
+        service: Option<Folded>,
+    ) -> Result<(), RegistrationError> {
+        self.send(|answer| Request::ReleaseInstances(service, answer)).await
     }
 
     /// Withdraws this agent's registrations for a clean stop. The node is no longer healthy for

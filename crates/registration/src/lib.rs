@@ -22,6 +22,7 @@
 //!   before they enter the log (`published_checks`).
 
 mod alias_check;
+mod app_start;
 mod approved_checks;
 mod catalog_update;
 mod check_ids;

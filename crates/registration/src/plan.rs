@@ -257,7 +257,7 @@ fn withdraw(local: &LocalState, state: &State) -> Vec<Edit> {
     for check in local.checks().filter(|check| own(check.source)) {
         if &*check.def.id == RESTARTING {
             edits.push(Edit::RemoveCheck(check.def.id.clone()));
-        } else if check.source == Source::System {
+        } else if check.source == Source::System && check.def.service_id.is_none() {
             // Drained apps have exited, so their instances must not become healthy again.
             if returns {
                 continue;

@@ -2,6 +2,7 @@
 
 mod alias_and_script_checks;
 mod anti_entropy;
+mod app_start;
 mod config_reload;
 mod full_catalog;
 mod harness;

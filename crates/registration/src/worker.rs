@@ -58,6 +58,7 @@ use remora_model::{
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 use remora_telemetry::Metrics;
 
+use super::app_start;
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;
 use super::handle::{Answer, Request};
@@ -309,6 +310,14 @@ impl Worker {
                 self.reset_checks();
                 let _ = answer.send(Ok(()));
             }
+            Request::ReleaseInstances(service, answer) => {
+                // The next comparison removes the rows, so no outage can lose the request.
+                for edit in app_start::release(&self.local, service.as_ref()) {
+                    self.edit(edit);
+                    self.sync.is_dirty = true;
+                }
+                let _ = answer.send(Ok(()));
+            }
         }
     }
 
@@ -539,7 +548,9 @@ impl Worker {
     /// Returns the operations that bring back a node which the leader considers dead: its row and
     /// the agent's own checks.
     fn revival(&self) -> impl Iterator<Item = CatalogOp> {
-        let alive = self.local.checks().filter(|check| check.source == Source::System);
+        // A check of an instance cannot precede that instance, which the catalog may have lost.
+        let of_node = self.local.checks().filter(|check| check.def.service_id.is_none());
+        let alive = of_node.filter(|check| check.source == Source::System);
         let node = CatalogOp::PutNode(self.local.node.clone());
         [node].into_iter().chain(alive.map(|check| check.put(&self.local)))
     }

@@ -1,5 +1,7 @@
 //! Waits for the app's dependencies before it starts.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -11,6 +13,9 @@ use remora_lifecycle::{Gate, Level, Subject, TaskContext};
 use remora_model::Folded;
 use remora_state::Topic;
 use remora_text::units::human_duration;
+
+use super::inputs::InputSource;
+use super::listing::Listing;
 
 /// Timeout of one attempt to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,6 +55,30 @@ pub(super) async fn wait(
         (None, None) => "the agent was not ready".to_owned(),
     };
     bail!("the command was not started after {}: {missing}", human_duration(within))
+}
+
+/// Puts those of the agent's own instances in service without which the app may never start: the
+/// ones that it waits for, and the ones that a blocked file lists, such as a list of peers.
+pub(super) async fn release_own(
+    listing: &Listing,
+    source: &InputSource,
+    dependencies: &[Dependency],
+) -> Infallible {
+    listing.gates.wait(Gate::Registered).await;
+    for dependency in dependencies {
+        if let Dependency::Service(name) = dependency {
+            listing.release(Some(Folded::new(name))).await;
+        }
+    }
+    let mut files = source.files.clone();
+    loop {
+        for name in source.services_if_blocked() {
+            listing.release(Some(name)).await;
+        }
+        if files.changed().await.is_err() {
+            return pending().await;
+        }
+    }
 }
 
 /// Returns what is missing while a readiness condition is not met.

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use remora_cluster::Cluster;
 use remora_config::AppSpec;
 use remora_files::{Message, Obstacle, Progress, Renders};
+use remora_model::Folded;
 use remora_registration::is_restarting;
 use remora_state::Topic;
 
@@ -63,6 +64,21 @@ impl InputSource {
             Topic::Service(name) => state.instances(name.as_str()).any(|it| is_restarting(&it)),
             _ => false,
         })
+    }
+
+    /// Returns the services that the files read, if a guard or a failure blocks a file.
+    pub(super) fn services_if_blocked(&self) -> Vec<Folded> {
+        let is_blocked = self.files.borrow().outdated.values().any(|outdated| {
+            outdated.obstacle == Obstacle::Guard || outdated.obstacle == Obstacle::Failure
+        });
+        if !is_blocked {
+            return Vec::new();
+        }
+        let services = self.renders.topics().into_iter().filter_map(|topic| match topic {
+            Topic::Service(name) => Some(name),
+            _ => None,
+        });
+        services.collect()
     }
 
     /// Returns the inputs of an app that replaces the one that has `old`. Returns an error if it

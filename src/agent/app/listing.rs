@@ -1,4 +1,4 @@
-//! Takes the app's instances out of service before it stops, and back in after a restart.
+//! Puts the app's instances in service once it has started, and takes them out before it stops.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
-use remora_model::Health;
+use remora_model::{Folded, Health};
 use remora_registration::{
     Registration, RegistrationError, RestartPhase, app_instances, replicated_services,
     service_that_needs,
@@ -105,6 +105,12 @@ impl Listing {
         } else if timeout(max_wait, turn).await.is_err() {
             tracing::warn!("restarting although no other instance is known to be healthy");
         }
+    }
+
+    /// Ends the wait for the app's start, for the instances of `service` or else for all.
+    pub(super) async fn release(&self, service: Option<Folded>) {
+        // An error means that the agent is stopping.
+        let _ = self.registration.release_instances(service).await;
     }
 
     /// Discards the results of the old app's checks.

@@ -68,7 +68,8 @@ impl<'s> Supervisor<'s> {
             return pending().await;
         }
         self.set_status(Level::Warning, "the command waits for its files and services");
-        let ready = wait_until_ready(spec, &self.core, &mut self.source, &mut self.keys);
+        let ready =
+            wait_until_ready(spec, &self.core, &self.listing, &mut self.source, &mut self.keys);
         match self.foreground.during(ready).await {
             Ok(ready) => ready?,
             Err(termination) => return Ok(termination),
@@ -94,6 +95,7 @@ impl<'s> Supervisor<'s> {
         let changes = Changes::new(keys, self.source.files.clone(), spec.splay);
         self.take_inputs(self.source.read(spec).context(NOT_STARTED)?);
         self.start(self.app_command(&self.inputs).context(NOT_STARTED)?).await?;
+        self.listing.release(None).await;
         if spec.on_change == OnChange::Nothing {
             return Ok(self.foreground.wait().await);
         }
@@ -175,6 +177,7 @@ impl<'s> Supervisor<'s> {
 async fn wait_until_ready(
     spec: &AppSpec,
     core: &TaskContext,
+    listing: &Listing,
     source: &mut InputSource,
     keys: &mut Watch,
 ) -> Result<()> {
@@ -186,6 +189,7 @@ async fn wait_until_ready(
     tokio::select! {
         ready = ready => ready?,
         failed = failed, if spec.once => failed?,
+        never = dependencies::release_own(listing, source, &spec.wait_for) => match never {},
     }
     wait_until_held(&source.cluster, keys, &spec.env).await.context(NOT_STARTED)?;
     if spec.once {
