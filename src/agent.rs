@@ -19,6 +19,7 @@ mod token_gate;
 mod unit_state;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -34,7 +35,9 @@ use remora_config::Resolved;
 use remora_files::Files;
 use remora_forward::Forwarder;
 use remora_http::HttpMetrics;
+use remora_identity::DataDir;
 use remora_kubernetes::ApiServer;
+use remora_lifecycle::disk::RealDisk;
 use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Shutdown, Signal, TaskContext, process, run_blocking,
 };
@@ -199,6 +202,11 @@ impl Agent {
         let dns = remora_dns::bind(resolved.dns, &sockets)?;
         sockets.forget_rest();
 
+        if let (Some(address), Some(dir)) = (resolved.address_to_store, &resolved.cluster.data_dir)
+        {
+            // Before the join, or a crash could leave a member that returns with another address.
+            DataDir::new(Arc::new(RealDisk), dir.clone()).store_address(address)?;
+        }
         let cluster = remora_cluster::start(resolved.cluster, core.clone(), &metrics).await?;
         if let Some(issuer) = &api_issuer {
             cluster.share_authority(issuer);

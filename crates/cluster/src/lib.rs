@@ -44,7 +44,7 @@ pub use handle::rotation::UnmovedAgent;
 pub use handle::survey::Respondent;
 pub use handle::unprivileged::TooManyWaiters;
 pub use handle::{Cluster, Consistency, KeepAlive};
-pub use membership::join_command::JOIN_COMMAND_PREFIX;
+pub use membership::join_command::{JOIN_COMMAND_PREFIX, run_join_command};
 pub use membership::login::{AuthenticatedCaller, Credential};
 pub use peer::config::{Clock, Config, ConfiguredRole, Environment, JoinLogin, RaftTimings};
 pub use peer::configured_access::ConfiguredAccess;

@@ -4,12 +4,14 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use remora_cluster::{JOIN_COMMAND_PREFIX, run_join_command};
+
 /// A start must not wait for a name server that is down, or that is this very agent.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the source address of the route to an entry of `join`, or to one of the `known` peers of
-/// the previous run. Host names are the last resort, and commands are not run.
-pub(super) fn source(join: &[String], known: &[SocketAddr]) -> Option<IpAddr> {
+/// the previous run. Host names and then commands are the last resort.
+pub(super) fn source(join: &[String], known: &[SocketAddr], runs_commands: bool) -> Option<IpAddr> {
     let first = |targets: Vec<SocketAddr>| {
         let sources = targets.into_iter().filter_map(|it| remora_net::route_source(it.ip()).ok());
         // Debian resolves a host's own name to loopback.
@@ -18,13 +20,18 @@ pub(super) fn source(join: &[String], known: &[SocketAddr]) -> Option<IpAddr> {
     first(join.iter().filter_map(|target| target.parse().ok()).collect())
         .or_else(|| first(known.to_vec()))
         .or_else(|| first(resolve(join)))
+        .or_else(|| {
+            let entries = join.iter().filter(|_| runs_commands);
+            let mut commands = entries.filter_map(|entry| entry.strip_prefix(JOIN_COMMAND_PREFIX));
+            commands.find_map(|line| first(resolve(&run_join_command(line))))
+        })
 }
 
 /// Returns the addresses of the host names that resolve in time.
 fn resolve(join: &[String]) -> Vec<SocketAddr> {
     let (sender, resolved) = mpsc::channel();
     let mut names = join.to_vec();
-    names.retain(|target| !target.starts_with(remora_cluster::JOIN_COMMAND_PREFIX));
+    names.retain(|target| !target.starts_with(JOIN_COMMAND_PREFIX));
     // The system's resolver cannot be cancelled, so its thread may outlive the wait.
     let _ = remora_lifecycle::thread("resolve", move || {
         for name in names {

@@ -1,7 +1,7 @@
 //! Reads `remora.yaml`, checks it whole, and turns it into each crate's own `Config`.
 //!
 //! Loading binds no socket and starts no task. It returns a valid config, or an error that names
-//! the file, the line and the key.
+//! the file, the line and the key. Only with `Flags::is_start` may it run a command.
 
 mod acl;
 mod app;
@@ -10,6 +10,7 @@ mod check;
 mod check_tls;
 mod client_urls;
 mod datacenters;
+mod default_address;
 mod definitions;
 mod dns;
 mod env_names;

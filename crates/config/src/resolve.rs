@@ -15,6 +15,7 @@ use remora_telemetry::Tracer;
 use super::acl;
 use super::backup_key;
 use super::client_urls;
+use super::default_address::{self, Choice, History, Host};
 use super::error::{ConfigError, Result, check_count};
 use super::file_output::file_outputs;
 use super::join_route;
@@ -81,6 +82,9 @@ pub struct Flags {
     /// The pod of an injected sidecar.
     pub pod: Option<Pod>,
     pub run: Option<RunSection>,
+    /// True if the agent is about to start with the result. Only then is the default address chosen
+    /// by the route to the cluster, and may a command of `cluster.join` run for that.
+    pub is_start: bool,
 }
 
 /// Merges the flags into the config file's settings, fills in defaults, and validates the result.
@@ -103,7 +107,8 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     listeners::check(&file.http, &file.upstreams)?;
     let etcd = etcd(&file.limits)?;
     let mut dns = super::dns::dns(file.dns.clone(), &flags.dns)?;
-    let (cluster, mut registration) = members(&file, flags, node, previous.as_ref())?;
+    let (cluster, mut registration, address_to_store) =
+        members(&file, flags, node, previous.as_ref())?;
     dns.datacenter = cluster.datacenter.clone();
     dns.namespace = flags.namespace.clone();
     let http = listeners::resolve(&file.http, &cluster)?;
@@ -117,6 +122,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
     let recovery = registration.recovery;
     let own = datacenter.as_deref().unwrap_or_default();
     let resolved = Resolved {
+        address_to_store,
         has_routed_address: cluster.bind.ip().is_unspecified()
             && matches!(advertise_setting(&file.cluster, flags), None | Some(Advertise::Join)),
         links: file.datacenters.resolve(own, file.translate_wan_addrs, may_be_server)?,
@@ -349,23 +355,49 @@ fn check_role(role: ConfiguredRole, keeps_data: bool, join: &[String]) -> Result
     Ok(())
 }
 
+/// Chooses the address of an agent that needs one from a route.
+fn choose_address(
+    file: &File,
+    flags: &Flags,
+    join: &[String],
+    previous: Option<&PreviousRun>,
+) -> Choice {
+    let known = previous.map(PreviousRun::peers).unwrap_or_default();
+    let source = || join_route::source(join, known, flags.is_start);
+    if advertise_setting(&file.cluster, flags) == Some(&Advertise::Join) {
+        return source().map_or(Choice::DefaultRoute, Choice::Use);
+    }
+    // Kubernetes knows a pod by the address of its default route.
+    let is_pod = flags.sidecar || flags.pod_revision.is_some() || flags.pod_namespace.is_some();
+    match flags.data_dir.as_ref().or(file.data_dir.as_ref()) {
+        Some(dir) if flags.is_start && !is_pod => {
+            default_address::choose(History::load(dir), &Host::current(), source)
+        }
+        _ => Choice::DefaultRoute,
+    }
+}
+
+/// Also returns the address that the agent has to store, if any.
 fn members(
     file: &File,
     flags: &Flags,
     node: NodeName,
     previous: Option<&PreviousRun>,
-) -> Result<(remora_cluster::Config, remora_registration::Config)> {
+) -> Result<(remora_cluster::Config, remora_registration::Config, Option<IpAddr>)> {
     let section = &file.cluster;
     let join = if flags.join.is_empty() { &section.join } else { &flags.join };
     join_names(join)?;
     // The agent that bootstraps a cluster names no agent to join. It is not alone once others have
     // joined.
     let alone = join.is_empty() && !previous.is_some_and(PreviousRun::has_peers);
-    let route = || {
-        let follows_join = advertise_setting(section, flags) == Some(&Advertise::Join);
-        let known = previous.map(PreviousRun::peers).unwrap_or_default();
-        let source = follows_join.then(|| join_route::source(join, known)).flatten();
-        source.map_or_else(remora_net::default_route_ip, Ok)
+    let mut address_to_store = None;
+    let route = || match choose_address(file, flags, join, previous) {
+        Choice::DefaultRoute => remora_net::default_route_ip(),
+        Choice::Use(ip) => Ok(ip),
+        Choice::Store(ip) => {
+            address_to_store = Some(ip);
+            Ok(ip)
+        }
     };
     let (bind, advertise) = peer(section, flags, join, alone, route)?;
     let data_dir = flags.data_dir.clone().or(file.data_dir.clone());
@@ -454,7 +486,7 @@ fn members(
         environment: remora_cluster::Environment::default(),
         tracer: Tracer::default(),
     };
-    Ok((cluster, registration))
+    Ok((cluster, registration, address_to_store))
 }
 
 /// Returns the settings on which agents must agree. A key is represented by its fingerprint.

@@ -1,6 +1,7 @@
 //! The result of resolving a config: what each crate is started with.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -28,6 +29,8 @@ pub struct Resolved {
     pub app: Option<AppSpec>,
     /// True if the advertised address was derived from a route, and not chosen by the user.
     pub has_routed_address: bool,
+    /// The default address of an agent that is about to join, if later starts have to keep it.
+    pub address_to_store: Option<IpAddr>,
     /// True if the agent belongs to one pod, and ends with it.
     pub sidecar: bool,
     /// The namespace of the service names that the app does not qualify.

@@ -1,7 +1,7 @@
 //! The identity files in the data directory.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -35,6 +35,9 @@ const RESTART_MARK: &str = "restarting";
 const HISTORY: &str = "history";
 /// The last catalog of an edge or relay.
 const CATALOG: &str = "catalog";
+/// The IP address that the agent has chosen when it joined, as text. It is not in the identity,
+/// because earlier releases reject unknown fields there.
+const ADDRESS: &str = "address";
 
 const IDENTITY_VERSION: u32 = 1;
 const CHAIN_VERSION: u8 = 1;
@@ -368,6 +371,17 @@ impl DataDir {
 
     pub fn store_history(&self, bytes: &[u8]) -> Result<(), IdentityError> {
         self.write(HISTORY, bytes)
+    }
+
+    /// Loads what `store_address` has stored, if anything.
+    pub fn load_address(&self) -> Result<Option<IpAddr>, IdentityError> {
+        let Some((path, bytes)) = self.read(ADDRESS)? else { return Ok(None) };
+        let address = String::from_utf8_lossy(&bytes).trim().parse::<IpAddr>();
+        address.map(Some).map_err(|error| content(&path, error))
+    }
+
+    pub fn store_address(&self, address: IpAddr) -> Result<(), IdentityError> {
+        self.write(ADDRESS, format!("{address}\n").as_bytes())
     }
 
     pub fn catalog_path(&self) -> PathBuf {

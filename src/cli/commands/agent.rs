@@ -198,7 +198,7 @@ impl Args {
             (None, None) => Origin::Text { name: "flags", text: String::new() },
         };
         let (source, file) = ConfigSource::load(origin, flags.clone()).map_err(config_failure)?;
-        let resolved = remora_config::resolve(file, &flags)
+        let resolved = remora_config::resolve(file, &Flags { is_start: true, ..flags })
             // This may recur until the network is up, and clients must not wait that long.
             .inspect_err(|_| remora_net::SocketStore::of_this_process().forget_all())
             .map_err(config_failure)?;

@@ -132,6 +132,17 @@ impl JoinCommand {
     }
 }
 
+/// Runs the command of an entry of `cluster.join` once, and returns the `host:port` names that it
+/// has printed. It blocks, and must be called outside of a runtime. A failure yields no name: the
+/// agent reports it when it runs the command itself.
+pub fn run_join_command(line: &str) -> Vec<String> {
+    process::save_inherited();
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
+        return Vec::new();
+    };
+    runtime.block_on(run(&split(line))).unwrap_or_default()
+}
+
 fn split(line: &str) -> Vec<String> {
     if line.contains(SHELL_SYNTAX) {
         return ["sh", "-c", line].map(str::to_owned).into();
