@@ -66,12 +66,9 @@ impl InputSource {
         })
     }
 
-    /// Returns the services that the files read, if a guard or a failure blocks a file.
+    /// Returns the services that the files read, if a file cannot be written.
     pub(super) fn services_if_blocked(&self) -> Vec<Folded> {
-        let is_blocked = self.files.borrow().outdated.values().any(|outdated| {
-            outdated.obstacle == Obstacle::Guard || outdated.obstacle == Obstacle::Failure
-        });
-        if !is_blocked {
+        if self.files.borrow().outdated.is_empty() {
             return Vec::new();
         }
         let services = self.renders.topics().into_iter().filter_map(|topic| match topic {
