@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use remora_lifecycle::{Backoff, Level, Repeats, TaskContext, process};
+use remora_lifecycle::{Backoff, DETAIL_HINT, Detail, Level, Repeats, TaskContext, process};
 use remora_model::{DEFAULT_PEER_PORT, limits};
 use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 use remora_text::errors::os_error_text;
@@ -27,23 +27,34 @@ const REUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs
 /// A command with one of these characters needs a shell. Others also run in an image without one.
 const SHELL_SYNTAX: &[char] = &['|', '&', ';', '<', '>', '$', '`', '\\', '"', '\'', '\n'];
 
-/// Why a command has produced no address.
+/// Why a command has produced no address. The message omits its output, which may have credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum CommandError {
     #[error("it cannot be started: {0}")]
     Start(String),
     #[error("it has not finished within {:?}", limits::JOIN_COMMAND)]
     TimedOut,
-    #[error("it has failed ({status}): {errors}")]
+    #[error("it has failed ({status})")]
     Failed { status: String, errors: String },
     #[error("it has printed more than {} bytes", limits::JOIN_COMMAND_OUTPUT)]
     TooLong,
     #[error("it has printed no address")]
     Empty,
-    #[error("it has printed {0:?}, which is neither HOST nor HOST:PORT")]
+    #[error("it has printed a word that is neither HOST nor HOST:PORT")]
     Malformed(String),
     #[error("it is still running")]
     Running,
+}
+
+impl CommandError {
+    /// Returns the output of the command that explains the error.
+    fn detail(&self) -> Option<&str> {
+        match self {
+            Self::Failed { errors, .. } if !errors.is_empty() => Some(errors.as_str()),
+            Self::Malformed(word) => Some(word.as_str()),
+            _ => None,
+        }
+    }
 }
 
 /// The `host:port` names that a command has printed.
@@ -72,9 +83,8 @@ pub fn with_join_commands(
     let mut commands = BTreeMap::new();
     for (position, entry) in join.iter().enumerate() {
         let Some(line) = entry.strip_prefix(JOIN_COMMAND_PREFIX) else { continue };
-        let program = line.split_whitespace().next().unwrap_or_default();
         let command = Arc::new(JoinCommand {
-            label: format!("{JOIN_COMMAND_PREFIX}{program}"),
+            label: format!("{JOIN_COMMAND_PREFIX}{}", program(line)),
             result: watch::Sender::new((Err(CommandError::Running), false)),
             needed: Notify::new(),
         });
@@ -98,11 +108,16 @@ impl JoinCommand {
             match &output {
                 Ok(_) => context.status_board.clear(&subject),
                 Err(error) => {
-                    let text = format!("`{}` in cluster.join: {error}", self.label);
+                    let mut text = format!("`{}` in cluster.join: {error}", self.label);
+                    let detail = error.detail().map(|output| format!("{text}: {output}"));
+                    let detail = detail.map(|text| Arc::new(Detail::of_all_keys(text)));
+                    if detail.is_some() {
+                        text = format!("{text} {DETAIL_HINT}");
+                    }
                     if repeats.is_new(&text) {
                         tracing::warn!("{text}");
                     }
-                    context.status_board.set(&subject, Level::Warning, text);
+                    context.status_board.set_with_detail(&subject, Level::Warning, text, detail);
                 }
             }
             self.result.send_modify(|result| *result = (output, true));
@@ -143,8 +158,23 @@ pub fn run_join_command(line: &str) -> Vec<String> {
     runtime.block_on(run(&split(line))).unwrap_or_default()
 }
 
+/// Returns whether the command begins with `NAME=VALUE`, which only a shell understands.
+fn begins_with_assignment(line: &str) -> bool {
+    let name = line.trim_start().split_once('=').map(|(name, _)| name);
+    name.is_some_and(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
+}
+
+/// Returns the name of the command for messages. Only a shell knows where an assigned value ends.
+fn program(line: &str) -> &str {
+    if begins_with_assignment(line) {
+        return "sh";
+    }
+    let mut words = line.trim_start().split(|c: char| c.is_whitespace() || c == '=');
+    words.next().unwrap_or_default()
+}
+
 fn split(line: &str) -> Vec<String> {
-    if line.contains(SHELL_SYNTAX) {
+    if line.contains(SHELL_SYNTAX) || begins_with_assignment(line) {
         return ["sh", "-c", line].map(str::to_owned).into();
     }
     line.split_whitespace().map(str::to_owned).collect()
@@ -240,5 +270,24 @@ mod tests {
     fn only_a_command_with_shell_syntax_runs_in_a_shell() {
         assert_eq!(split(" aws  --query R[].I[*].Ip"), ["aws", "--query", "R[].I[*].Ip"]);
         assert_eq!(split("cat a | head"), ["sh", "-c", "cat a | head"]);
+        assert_eq!(split("KEY=1 aws"), ["sh", "-c", "KEY=1 aws"]);
+        assert_eq!(split("aws --tag=a"), ["aws", "--tag=a"]);
+    }
+
+    #[test]
+    fn messages_have_neither_variables_nor_output() {
+        for (line, expected) in [
+            (" /bin/aws --key=s3cret", "/bin/aws"),
+            ("KEY=s3cret aws", "sh"),
+            ("KEY='a s3cret' aws", "sh"),
+            ("true;KEY=s3cret aws", "true;KEY"),
+        ] {
+            assert_eq!(program(line), expected);
+        }
+        let failed = CommandError::Failed { status: "1".into(), errors: "s3cret".into() };
+        for error in [failed, CommandError::Malformed("s3cret".into())] {
+            assert!(!error.to_string().contains("s3cret"), "{error}");
+            assert_eq!(error.detail(), Some("s3cret"));
+        }
     }
 }
