@@ -34,6 +34,8 @@ pub(super) struct KeyVariables {
     pub(super) warnings: Vec<EnvWarning>,
     /// The key of each variable.
     keys: BTreeMap<OsString, String>,
+    /// For each variable, another key that gives it a different value.
+    rivals: BTreeMap<OsString, String>,
 }
 
 /// Why no command can start with the variables.
@@ -51,6 +53,11 @@ pub(super) enum EnvError {
          are {largest:?}"
     )]
     TotalTooLarge { size: usize, max: usize, largest: Vec<String> },
+    #[error(
+        "the keys {first:?} and {second:?} have different values, but both become {name:?}: \
+         delete one, or keep them apart with `--env-names keep`"
+    )]
+    Ambiguous { first: String, second: String, name: OsString },
 }
 
 /// A key that the app does not get. These are not errors, because one stray key would otherwise
@@ -119,12 +126,36 @@ impl KeyVariables {
                 self.warnings.push(EnvWarning::NulInValue(key));
                 continue;
             }
-            self.variables.insert(name.clone(), OsString::from_vec(found.row.value.to_vec()));
-            if let Some(lost) = keys.insert(name.clone(), key.clone()) {
-                self.warnings.push(EnvWarning::Collision { lost, kept: key, name });
+            let value = OsString::from_vec(found.row.value.to_vec());
+            let differs = self.variables.get(&name) != Some(&value);
+            self.variables.insert(name.clone(), value);
+            let Some(lost) = keys.insert(name.clone(), key.clone()) else {
+                // This prefix overrides the earlier ones, however they disagree.
+                self.rivals.remove(&name);
+                continue;
+            };
+            if differs {
+                self.rivals.insert(name.clone(), lost.clone());
             }
+            self.warnings.push(EnvWarning::Collision { lost, kept: key, name });
         }
         self.keys.extend(keys);
+    }
+
+    /// Checks that no variable has two values, unless `set_env` overrides it. The app could not
+    /// notice that it has the wrong one.
+    pub(super) fn check_unambiguous(
+        &self,
+        set_env: &BTreeMap<String, String>,
+    ) -> Result<(), EnvError> {
+        for (name, second) in &self.keys {
+            let is_overridden = name.to_str().is_some_and(|name| set_env.contains_key(name));
+            if !is_overridden && let Some(first) = self.rivals.get(name) {
+                let (first, second) = (first.clone(), second.clone());
+                return Err(EnvError::Ambiguous { first, second, name: name.clone() });
+            }
+        }
+        Ok(())
     }
 
     /// Returns the key that sets a variable.

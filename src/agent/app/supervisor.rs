@@ -76,6 +76,7 @@ impl<'s> Supervisor<'s> {
         }
         self.take_inputs(self.source.read(spec).context(NOT_STARTED)?);
         if !spec.command.is_empty() || !spec.before.is_empty() || !spec.after.is_empty() {
+            self.inputs.keys.check_unambiguous(&spec.set_env).context(NOT_STARTED)?;
             command::log_withheld(spec, &self.inputs.keys);
             self.foreground.signals.add_job_control()?;
         }
@@ -94,6 +95,7 @@ impl<'s> Supervisor<'s> {
         let keys = self.source.cluster.watch(self.source.key_topics(spec));
         let changes = Changes::new(keys, self.source.files.clone(), spec.splay);
         self.take_inputs(self.source.read(spec).context(NOT_STARTED)?);
+        self.inputs.keys.check_unambiguous(&spec.set_env).context(NOT_STARTED)?;
         self.start(self.app_command(&self.inputs).context(NOT_STARTED)?).await?;
         self.listing.release(None).await;
         if spec.on_change == OnChange::Nothing {

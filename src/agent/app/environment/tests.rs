@@ -145,3 +145,24 @@ fn the_total_is_refused_where_the_kernel_refuses_it() {
     environment.insert("LAST".into(), "v".repeat(50_100 + PROGRAM_PATHS).into());
     assert_eq!(start_true(&environment), Err(ErrorKind::ArgumentListTooLong));
 }
+
+#[test]
+fn only_a_variable_that_has_two_values_in_the_end_is_ambiguous() {
+    let state = state_with(&[
+        ("differ/db-host", "a"),
+        ("differ/db_host", "b"),
+        ("agree/db-host", "a"),
+        ("agree/db_host", "a"),
+        ("single/db-host", "c"),
+    ]);
+    let check = |prefixes: &[&str], names: EnvNames, set_env: &[(&str, &str)]| {
+        let set_env = set_env.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+        read(&state, prefixes, names).unwrap().check_unambiguous(&set_env.collect())
+    };
+    let error = check(&["single", "differ"], EnvNames::Shell, &[]).unwrap_err().to_string();
+    assert!(error.contains("differ/db-host") && error.contains("differ/db_host"), "{error}");
+    assert_eq!(check(&["differ"], EnvNames::Keep, &[]), Ok(()));
+    assert_eq!(check(&["differ"], EnvNames::Shell, &[("DB_HOST", "d")]), Ok(()));
+    assert_eq!(check(&["differ", "single"], EnvNames::Shell, &[]), Ok(()));
+    assert_eq!(check(&["single", "agree"], EnvNames::Shell, &[]), Ok(()));
+}
