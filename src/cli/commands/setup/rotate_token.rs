@@ -3,6 +3,8 @@
 //! The plan is stored before the first change, so a second run completes an interrupted one. At any
 //! moment, every file of the directory has a valid token.
 
+mod managers;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
@@ -23,6 +25,7 @@ use super::{install_commands, read, write};
 use crate::cli::Result;
 use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
+use managers::Definitions;
 
 const PLAN: &str = "rotation.json";
 
@@ -49,6 +52,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     let admin = args.dir.join(ADMIN);
     let dirs: Vec<&Path> = configs.iter().map(|(dir, _)| &**dir).chain([&*admin]).collect();
     let tokens = api.objects(ObjectKind::Token).await?;
+    let definitions = Definitions::read(&api).await?;
     let plan = read_or_make_plan(&admin, &dirs, &tokens)?;
 
     if !tokens.iter().any(|token| text(token, "SecretID") == plan.secret) {
@@ -69,7 +73,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         if plan.retired.contains(accessor) {
             api.delete_object(ObjectKind::Token, accessor).await?;
             output::print(&format!("deleted the former management token {accessor}"))?;
-        } else if is_management(token) {
+        } else if definitions.is_management(token) {
             let description = remora_text::printable(text(token, "Description"));
             note!("another management token stays valid: {accessor} {description:?}");
         }
@@ -110,9 +114,4 @@ fn read_or_make_plan(admin: &Path, dirs: &[&Path], tokens: &[Object]) -> anyhow:
 
 fn text<'a>(token: &'a Object, field: &str) -> &'a str {
     token.get(field).and_then(|value| value.as_str()).unwrap_or_default()
-}
-
-fn is_management(token: &Object) -> bool {
-    let policies = token.get("Policies").and_then(|policies| policies.as_array());
-    policies.into_iter().flatten().any(|policy| policy["ID"] == *MANAGEMENT.to_string())
 }
