@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use remora_net::{Connection, ListenAddr, OwnListener, Privilege, SocketStore, is_loopback};
@@ -63,6 +65,15 @@ pub(crate) enum IncomingConnection {
     Unix(UnixStream),
 }
 
+/// A connection after its TLS handshake, if it has one.
+pub(crate) struct Established {
+    pub(crate) stream: Connection,
+    /// The client's name, if its certificate has one.
+    pub(crate) name: Option<ClientName>,
+    /// Completes once the client's certificate is revoked.
+    pub(crate) revoked: Option<BoxFuture<'static, ()>>,
+}
+
 impl HttpListener {
     pub(crate) async fn accept(&self) -> io::Result<IncomingConnection> {
         Ok(match self {
@@ -97,17 +108,19 @@ impl IncomingConnection {
         }
     }
 
-    /// Performs the TLS handshake, if there is one. Returns the connection for HTTP, and the
-    /// client's name if its certificate has one.
-    pub(crate) async fn handshake(self) -> Result<(Connection, Option<ClientName>), AcceptError> {
-        Ok(match self {
-            IncomingConnection::Plain(stream) => (Box::new(stream), None),
-            IncomingConnection::Unix(stream) => (Box::new(stream), None),
+    /// Performs the TLS handshake, if there is one.
+    pub(crate) async fn handshake(self) -> Result<Established, AcceptError> {
+        let stream: Connection = match self {
+            IncomingConnection::Plain(stream) => Box::new(stream),
+            IncomingConnection::Unix(stream) => Box::new(stream),
             IncomingConnection::Secure(stream, tls) => {
+                let revocations = tls.watch_revocations();
                 let (stream, name) = tls.accept(stream).await?;
-                (Box::new(stream), name)
+                let revoked = revocations.until_revoked(&stream).map(|revoked| revoked.boxed());
+                return Ok(Established { stream: Box::new(stream), name, revoked });
             }
-        })
+        };
+        Ok(Established { stream, name: None, revoked: None })
     }
 }
 

@@ -41,7 +41,7 @@ use crate::conn::work::Work;
 use crate::date::with_date;
 use crate::grpc_framing::is_grpc;
 use crate::handler::Handler;
-use crate::listener::{HttpListener, IncomingConnection};
+use crate::listener::{Established, HttpListener, IncomingConnection};
 use crate::origin_check::{
     FROM_CHECK, FromCheck, HostRules, OriginVerdict as Origin, TrustedLocalClient,
     has_conflicting_host,
@@ -185,11 +185,18 @@ async fn receive(incoming: IncomingConnection, server: Arc<ServerContext>, has_m
         () = too_late_to_begin(&server) => None,
     };
     match handshake {
-        Some(Ok((stream, name))) => {
+        Some(Ok(Established { stream, name, revoked })) => {
             let timer = &ConnectionTimer::new(Instant::now());
             let serving =
                 pin!(handle_connection(stream, timer, name, is_trusted, has_memory, audit, server));
-            batch_writes(serving, || timer.requests() >= BUSY).await;
+            tokio::select! {
+                biased;
+                // No graceful shutdown: a stream of the client would keep the connection open.
+                Some(()) = OptionFuture::from(revoked) => {
+                    tracing::info!("closing a connection: its client certificate is revoked");
+                }
+                () = batch_writes(serving, || timer.requests() >= BUSY) => {}
+            }
         }
         Some(Err(error)) => tracing::debug!(%error, "HTTP connection rejected"),
         None => {}

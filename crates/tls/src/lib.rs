@@ -9,6 +9,7 @@ mod error_text;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod pem;
+mod revocation_watch;
 mod server;
 mod verify;
 
@@ -22,4 +23,5 @@ pub use client_name::ClientName;
 pub use connector::{HandshakeError, TlsConnector};
 pub use error_text::{certificate_fault, is_alert, is_not_tls, tls_error_text};
 pub use pem::{PemError, certified_keys, read_private_key, read_secret};
+pub use revocation_watch::RevocationWatch;
 pub use server::{AcceptError, CertificateSource, ServerTls, TlsFiles};

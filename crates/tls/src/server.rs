@@ -27,6 +27,7 @@ use remora_telemetry::Metrics;
 use crate::certificate::{expiry_warning, validity};
 use crate::client_name::{ClientName, common_name};
 use crate::pem::{Pem, PemError};
+use crate::revocation_watch::RevocationWatch;
 use crate::verify::Verifier;
 
 /// Where a listener's certificate comes from.
@@ -67,12 +68,16 @@ pub struct ServerTls {
     /// The fingerprint of the files that were loaded first.
     opened: Fingerprint,
     current: Arc<Mutex<LoadedConfig>>,
+    /// The verifier of clients, after each reload.
+    reloaded: Arc<tokio::sync::watch::Sender<Option<Arc<Verifier>>>>,
     tls_metrics: TlsMetrics,
 }
 
 /// The TLS configuration that was loaded from the files.
 struct LoadedConfig {
     config: ServerConfig,
+    /// None if clients need no certificate.
+    verifier: Option<Arc<Verifier>>,
     /// When the certificate becomes valid, and when it expires.
     dates: Option<(SystemTime, SystemTime)>,
     /// Other users can read the key's file, which belongs to another user than the agent's.
@@ -166,7 +171,13 @@ impl ServerTls {
             },
         };
         let current = Arc::new(Mutex::new(loaded));
-        Ok(ServerTls { files: Arc::new(files), opened, current, tls_metrics })
+        let reloaded = Arc::new(tokio::sync::watch::Sender::new(None));
+        Ok(ServerTls { files: Arc::new(files), opened, current, reloaded, tls_metrics })
+    }
+
+    /// Begins to watch for revocations. It must precede the handshake, or one could be missed.
+    pub fn watch_revocations(&self) -> RevocationWatch {
+        RevocationWatch(self.reloaded.subscribe())
     }
 
     /// Performs the TLS handshake of an API listener; see [`ServerTls::accept_offering`].
@@ -212,7 +223,7 @@ impl ServerTls {
     }
 
     /// Checks the files until the agent stops, and loads them when they change. Open connections
-    /// stay; new ones get the new certificate.
+    /// stay, unless their [`RevocationWatch`] ends them; new ones get the new certificate.
     pub async fn follow(self, context: TaskContext) {
         let (mut watch, mut reported) = (FileWatch::new(self.opened), None);
         let mut ticks = tokio::time::interval(limits::TLS_RELOAD_INTERVAL);
@@ -223,7 +234,9 @@ impl ServerTls {
                 (FileChange::Restored, _) => self.report(&context, None),
                 (FileChange::Changed, Ok(Some(loaded))) => {
                     loaded.warn_if_exposed(&self.files);
+                    let verifier = loaded.verifier.clone();
                     *self.current.lock() = loaded;
+                    self.reloaded.send_replace(verifier);
                     tracing::info!(cert = %self.files.certificate, "http.tls: changed");
                     self.tls_metrics.reloads.get_or_create(&[("outcome", "taken")]).inc();
                     self.report(&context, None);
@@ -405,14 +418,18 @@ impl Contents {
         let builder = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| PemError::Provider(error.to_string()))?;
-        let builder = match &self.client_ca {
-            None => builder.with_no_client_auth(),
+        let verifier = match &self.client_ca {
+            None => None,
             Some(pem) => {
                 let authorities = pem.authorities()?;
                 let lists = self.client_crl.as_ref().map(|pem| pem.revocations(&authorities));
                 let revocations = lists.transpose()?.unwrap_or_default();
-                builder.with_client_cert_verifier(Verifier::new(authorities, revocations))
+                Some(Verifier::new(authorities, revocations))
             }
+        };
+        let builder = match verifier.clone() {
+            None => builder.with_no_client_auth(),
+            Some(verifier) => builder.with_client_cert_verifier(verifier),
         };
         let mut config = builder.with_cert_resolver(resolver);
         if self.client_ca.is_some() {
@@ -420,7 +437,7 @@ impl Contents {
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        Ok(LoadedConfig { config, dates, exposed })
+        Ok(LoadedConfig { config, verifier, dates, exposed })
     }
 }
 

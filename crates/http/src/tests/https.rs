@@ -5,7 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
+    KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber, date_time_ymd,
+};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
@@ -39,8 +42,28 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
+        params.serial_number = Some(SerialNumber::from_slice(name.as_bytes()));
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         (certificate.pem(), key.serialize_pem())
+    }
+
+    /// Returns a list in PEM that revokes the certificate for `name`.
+    fn revoke(&self, name: &str) -> String {
+        let revoked = RevokedCertParams {
+            serial_number: SerialNumber::from_slice(name.as_bytes()),
+            revocation_time: date_time_ymd(2024, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2024, 1, 1),
+            next_update: date_time_ymd(2024, 2, 1),
+            crl_number: SerialNumber::from(1),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer).unwrap().pem().unwrap()
     }
 }
 
@@ -73,11 +96,16 @@ fn files(dir: &Path, client_ca: bool) -> TlsFiles {
 
 impl Site {
     async fn new(client_ca: bool) -> Site {
+        Site::with_files(|dir| files(dir, client_ca)).await
+    }
+
+    async fn with_files(files: impl FnOnce(&Path) -> TlsFiles) -> Site {
         let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
         write(dir.path(), &authority.issue("first"));
         fs::write(dir.path().join("ca.pem"), &authority.pem).unwrap();
+        fs::write(dir.path().join("crl.pem"), authority.revoke("former")).unwrap();
         let metrics = Metrics::default();
-        let tls = ServerTls::open(files(dir.path(), client_ca), &metrics).unwrap();
+        let tls = ServerTls::open(files(dir.path()), &metrics).unwrap();
         let wrap = |listener| HttpListener::Secure(listener, tls.clone());
         let (addr, context) = open(wrap, Limits::default()).await;
         Site { dir, authority, tls, metrics, addr, context }
@@ -250,6 +278,25 @@ async fn valid_files_are_reloaded_invalid_ones_are_not_and_connections_stay() {
         assert!(metrics.contains(&format!("remora_http_tls_{line}")), "{metrics}");
     }
     assert_eq!(ask(&mut kept, "/still", true).await.unwrap(), "/still");
+}
+
+#[tokio::test]
+async fn a_revocation_closes_the_connections_of_that_certificate_only() {
+    let with_list =
+        |dir: &Path| TlsFiles { client_crl: Some(dir.join("crl.pem")), ..files(dir, true) };
+    let site = Site::with_files(with_list).await;
+    site.context.tasks.spawn("tls", site.tls.clone().follow(site.context.clone()));
+    let versions = [&rustls::version::TLS13];
+    let mut revoked = site.connect(Some(site.authority.issue("alice")), &versions).await.unwrap();
+    let mut kept = site.connect(Some(site.authority.issue("bob")), &versions).await.unwrap();
+    assert_eq!(ask(&mut revoked, "/who", false).await.unwrap(), "alice");
+    assert_eq!(ask(&mut kept, "/who", false).await.unwrap(), "bob");
+
+    fs::write(site.dir.path().join("crl.pem"), site.authority.revoke("alice")).unwrap();
+    let mut byte = [0; 1];
+    let read = timeout(limits::TLS_RELOAD_INTERVAL * 10, revoked.read(&mut byte)).await;
+    assert!(matches!(read, Ok(Ok(0) | Err(_))), "{read:?}");
+    assert_eq!(ask(&mut kept, "/who", true).await.unwrap(), "bob");
 }
 
 #[tokio::test]
