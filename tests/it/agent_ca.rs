@@ -276,3 +276,36 @@ fn a_server_whose_api_certificate_depends_on_the_ca_refuses_to_rotate() {
     assert_refused(&server, "rotate", "http.tls.ca_key");
     assert_eq!(agent_ca(&server, "status")["next_root"], Value::Null);
 }
+
+#[test]
+fn a_backup_from_before_a_rotation_is_reported_until_the_next() {
+    let server = Agent::start(server_spec());
+    let save = format!("remora snapshot save {}", server.path("backup").display());
+    let status = || server.client().get("/status").unwrap().json();
+    rotate(&server, "");
+    assert_eq!(status()["backup_outdated"], false, "there is no backup");
+
+    run_ok(&server, &save);
+    rotate(&server, "");
+    assert_eq!(status()["backup_age_s"], Value::Null);
+    let report = run_ok(&server, "! remora status --check");
+    assert!(report.contains("before the rotation"), "{report}");
+    let metrics = server.client().get("/metrics").unwrap().text();
+    let age = metrics.lines().find_map(|line| line.strip_prefix("remora_backup_age_seconds "));
+    assert!(age.unwrap().parse::<u64>().unwrap() > 365 * 86_400, "{age:?}");
+
+    run_ok(&server, &save);
+    assert_eq!(status()["backup_outdated"], false);
+}
+
+#[test]
+fn a_rotation_is_refused_while_a_removed_server_could_return() {
+    let cluster = remora_testkit::Cluster::of(3);
+    let leader = cluster.leader();
+    let (server, removed) = (&cluster.servers[leader], &cluster.servers[(leader + 1) % 3].spec.name);
+    run_ok(server, &format!("remora servers remove {removed}"));
+    let id = remora_testkit::tokens().server.id();
+    assert_refused(server, "rotate", &format!("remora join-token retire {id}"));
+    run_ok(server, &format!("remora join-token retire {id}"));
+    rotate(server, "");
+}

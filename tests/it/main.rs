@@ -30,6 +30,7 @@ mod drains;
 mod durability;
 mod edge_keys;
 mod edge_policies;
+mod edge_rights;
 mod edge_routes;
 mod endurance;
 mod etcd_auth;

@@ -45,7 +45,7 @@ pub async fn answer(call: ConsulRequest<'_>, part: AgentEndpoint) -> HttpResult 
         AgentEndpoint::MetricsStream => metrics::stream(&call),
         AgentEndpoint::Monitor => monitor::answer(&call),
         AgentEndpoint::Join => control::join(call).await,
-        AgentEndpoint::Leave => control::send(&call, ControlRequest::Leave).await,
+        AgentEndpoint::Leave => control::leave(&call).await,
         AgentEndpoint::ForceLeave => control::force_leave(call).await,
         AgentEndpoint::Reload => control::send(&call, ControlRequest::Reload).await,
     }

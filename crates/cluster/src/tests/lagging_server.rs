@@ -4,14 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use remora_model::{ServiceDef, Source};
+use remora_access::{AclCommand, AclTokenPut, SecretId};
+use remora_model::{AclId, ServiceDef, Source};
 use remora_raft::{DiskFault, SimDisk};
 use remora_rpc::RpcChannel;
-use remora_state::{CatalogOp, NodeDef, Outcome};
+use remora_state::{CatalogOp, Command, NodeDef, Outcome};
 
 use super::edge_policies::{relay_and_edge, server, set_rules};
 use super::world::{Agent, World, until};
-use crate::membership::login::AuthenticatedCaller;
+use crate::membership::login::{AuthenticatedCaller, caller_of_secret};
 use crate::peer::delivery::Recipient;
 use crate::peer::export::ExportError;
 
@@ -113,6 +114,33 @@ async fn a_server_that_is_behind_sees_the_writes_of_its_own_node() {
     assert_eq!(s3.cluster.update_node(ops, false).await.unwrap(), Outcome::Done);
     assert!(s3.cluster.synced_own_node().await.unwrap().instance(&node, "web").is_some());
     assert!(s3.cluster.snapshot().instance(&node, "web").is_none());
+    for agent in [s3, s2, s1] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_is_behind_judges_by_the_newest_acls_and_changes_nothing() {
+    let (world, _network) = World::with_test_network();
+    let s1 = Agent::start(server(&world)).await;
+    let secrets = ["11111111-2222-3333-4444-555555555555", "21111111-2222-3333-4444-555555555555"];
+    for (id, secret) in [AclId(11), AclId(12)].into_iter().zip(secrets) {
+        let put = AclTokenPut::new(id, Some(SecretId::Open(secret.into())));
+        s1.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
+    }
+    let [deleted, kept] = secrets.map(caller_of_secret);
+    let (s2, s3, disk) = add_two_voters(&world, &s1).await;
+    assert!(s3.cluster.read_for_change().await.unwrap().authorizer(&deleted).is_ok());
+    let stream_end = tokio::spawn(s3.cluster.until_denied(&deleted, |_| Ok(())));
+
+    fill_disk(&disk, &s1).await;
+    s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(11)))).await.unwrap();
+    until("its streams end", || stream_end.is_finished()).await;
+    assert!(s3.cluster.replica.snapshot().authorizer(&deleted).is_ok(), "it has not applied that");
+    for state in [s3.cluster.snapshot(), s3.cluster.lookup_snapshot()] {
+        assert!(state.authorizer(&deleted).is_err() && state.authorizer(&kept).is_ok());
+    }
+    assert!(s3.cluster.read_for_change().await.is_err());
     for agent in [s3, s2, s1] {
         agent.stop().await;
     }

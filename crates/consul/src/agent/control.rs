@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 
+use remora_access::{Level, RequiredPermission, Resource};
 use remora_cluster::{AdminRequest, ProbeResult};
 use remora_lifecycle::ControlRequest;
 use remora_model::{DEFAULT_PEER_PORT, Role};
@@ -40,6 +41,17 @@ pub async fn join(call: ConsulRequest<'_>) -> HttpResult {
         }
         ProbeResult::Foreign(why) => Err(failed(why)),
     }
+}
+
+/// Makes this agent leave the cluster. A server thereby changes the voters, so the leader's ACLs
+/// decide, unless there is no other server.
+pub async fn leave(call: &ConsulRequest<'_>) -> HttpResult {
+    let cluster = &call.frontend.cluster;
+    if cluster.snapshot().servers().count() > 1 {
+        let need = RequiredPermission::Rule(Resource::Agent, cluster.name().as_str(), Level::Write);
+        call.may(&*cluster.read_for_change().await?, need)?;
+    }
+    send(call, ControlRequest::Leave).await
 }
 
 /// Removes a failed member: a server from the cluster, an edge from the catalog and, with `prune`,

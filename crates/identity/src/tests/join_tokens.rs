@@ -152,3 +152,17 @@ proptest! {
         prop_assert!(at == 0 || JoinToken::parse(&text[at..]).is_err());
     }
 }
+
+#[test]
+fn the_first_servers_share_the_bootstrap_key_and_nothing_else() {
+    let tokens = JoinToken::for_first_servers(2).unwrap();
+    let [one, other] = [0, 1].map(|nth| JoinToken::parse(&tokens[nth].reveal()).unwrap());
+    for token in [&one, &other] {
+        assert_eq!(token.bootstrap_key().unwrap().unwrap().digest(), one.digest());
+        assert!(token.offline_tokens().unwrap().is_none(), "it would yield tokens for edges");
+        let public = token.public().unwrap();
+        assert_eq!(crate::PublicToken::parse(&public.to_string()), Some(public));
+    }
+    assert_ne!(one.id(), other.id());
+    assert_ne!(one.public().unwrap().key, other.public().unwrap().key);
+}

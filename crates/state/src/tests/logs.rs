@@ -17,7 +17,7 @@ use super::links::{link_row, update_link};
 use super::{TestStore, founder, majority_quota};
 use crate::names::{JoinGrant, NameCommand, NamedTokenPut, ServiceNames};
 use crate::rotation::{MovedAgent, RotationCommand};
-use crate::{Admission, Capacity, CatalogOp, Command, KvCommand, LinkRow};
+use crate::{Admission, Capacity, CatalogOp, Command, KvCommand, LinkRow, SlotCommand};
 
 /// The edge that half of the logs begin with. Random commands seldom join, claim and write in order.
 const EDGE: NodeId = NodeId(2);
@@ -108,7 +108,10 @@ fn lock_command() -> impl Strategy<Value = Command> {
             Command::Kv(KvCommand::ReleaseAcquisition { key, value, flags, session, acquisition })
         },
     );
-    prop_oneof![expire, release]
+    let enter = lease().prop_map(|lease| SlotCommand::Enter { lock: "remora/reload/a".into(), lease });
+    let slot = (agent(), prop_oneof![enter, lease().prop_map(SlotCommand::Leave)])
+        .prop_map(|(agent, command)| Command::Slot(agent, command));
+    prop_oneof![expire, release, slot]
 }
 
 fn name() -> impl Strategy<Value = NodeName> {

@@ -208,6 +208,7 @@ impl Model {
             | Command::CompactForQuota
             | Command::Datacenter(_)
             | Command::BackupSaved(_)
+            | Command::Slot(..)
             | Command::Rotation(_)
             | Command::Capacity(..)
             | Command::MajorityCapacity(_)

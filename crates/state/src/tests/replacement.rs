@@ -244,6 +244,75 @@ fn a_backup_weakens_access_control_only_if_that_is_allowed() {
     }
 }
 
+const DATA: ReplacementSource = ReplacementSource::BackupData(7);
+
+/// Returns a backup with the token 11, the user `eve` and a key, and its cluster after it has deleted
+/// all three.
+fn revoked_after_backup() -> (Vec<u8>, TestStore) {
+    let mut store = closed();
+    let secret =
+        SecretId::Sealed { digest: Digest([11; 32]), sealed: EncryptedSecret(Bytes::new()) };
+    let token = AclTokenPut::new(AclId(11), Some(secret));
+    run(&mut store, Command::Acl(AclCommand::TokenPut(token)));
+    run(&mut store, Command::Account(UserCommand::UserAdd { name: "eve".into(), hash: None }));
+    run(&mut store, Command::Put(put("key", "")));
+    let data = backup(&store.state);
+    run(&mut store, Command::Acl(AclCommand::TokenDelete(AclId(11))));
+    run(&mut store, Command::Account(UserCommand::UserDelete("eve".into())));
+    run(&mut store, Command::Kv(KvCommand::Delete { key: "key".into(), cas: None }));
+    (data, store)
+}
+
+fn has_revoked(state: &State) -> [bool; 2] {
+    [state.acl().token(AclId(11)).is_some(), state.accounts().user("eve").is_some()]
+}
+
+#[test]
+fn a_cluster_gets_back_what_it_has_revoked_only_on_request() {
+    for (source, is_revived) in [(DATA, false), (BACKUP, true)] {
+        let (data, mut store) = revoked_after_backup();
+        let before = store.state.clone();
+        replace(&mut store, source, &data, at(FLOOR));
+        assert!(store.state.key(b"key").is_some());
+        assert_eq!(has_revoked(&store.state), [is_revived; 2], "{source:?}");
+        assert_eq!(store.state.has_same_access(&before), !is_revived);
+        assert!(store.state.secret(AclId(10)).is_some() && store.state.password(ROOT).is_some());
+    }
+}
+
+#[test]
+fn a_cluster_that_has_disabled_access_control_keeps_that_too() {
+    let (data, mut store) = revoked_after_backup();
+    run(&mut store, Command::Acl(AclCommand::TokenDelete(AclId(10))));
+    run(&mut store, Command::Acl(AclCommand::Disable));
+    run(&mut store, Command::Account(UserCommand::Disable));
+    replace(&mut store, DATA, &data, at(FLOOR));
+    assert!(store.state.key(b"key").is_some());
+    assert!(!store.state.requires_authentication() && store.state.secrets().next().is_none());
+}
+
+#[test]
+fn another_cluster_gets_the_access_control_of_the_backup() {
+    let (data, mut store) = revoked_after_backup();
+    store.state.identity.cluster = 2;
+    replace(&mut store, DATA, &data, at(FLOOR));
+    assert_eq!(has_revoked(&store.state), [true; 2]);
+}
+
+#[test]
+fn a_cluster_that_was_recovered_from_an_older_state_gets_the_later_revocations() {
+    let (old, store) = revoked_after_backup();
+    let newer = backup(&store.state);
+    let mut reader = crate::BackupReader::default();
+    reader.push(&old).unwrap();
+    let mut store = TestStore { state: reader.finish().unwrap().1, entries: Vec::new() };
+    replace(&mut store, ReplacementSource::Survivor(NodeId(1)), &[], at(FLOOR));
+    run(&mut store, Command::Unstage(7));
+    assert_eq!(has_revoked(&store.state), [true; 2]);
+    replace(&mut store, DATA, &newer, at(FLOOR + 1000));
+    assert_eq!(has_revoked(&store.state), [false; 2]);
+}
+
 #[test]
 fn etcds_data_replaces_the_password_of_root_unless_it_is_configured() {
     let password_hash = Some("$2a$10$etcd".to_owned());

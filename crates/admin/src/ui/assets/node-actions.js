@@ -81,8 +81,9 @@ export function removal(member) {
   return action("Remove", () => serverRemoval(member), { danger: true, disabled });
 }
 
-async function createJoinToken({ role, ttl }) {
-  const created = await json("POST", "/admin/join-token", { role, ttl: ttl || null });
+async function createJoinToken({ role, ttl, policy }) {
+  const policies = policy ? [policy] : undefined;
+  const created = await json("POST", "/admin/join-token", { role, ttl: ttl || null, policies });
   const { token, expires_in_s: seconds, uses } = created;
   const expiry = seconds ? `expires in ${duration(seconds)}` : "has no expiry";
   const agents = uses ? plural(uses, role) : `any number of ${role}s`;
@@ -91,14 +92,14 @@ async function createJoinToken({ role, ttl }) {
 
 const joinTokenDialog = () => ({
   title: "New join token",
-  text: "Whoever has the token can add an agent, which receives all keys and the whole catalog. "
-    + "To limit that, add --policy to the command below.",
+  text: "Whoever has the token can add an agent, which without a policy receives all keys and the whole catalog.",
   fields: [
     { name: "role", label: "Role", options: ["edge", "relay", "server"], required: true },
     { name: "ttl", label: "Valid for", value: "24h", hint: "If empty: no expiry, or 24h for a server." },
+    { name: "policy", label: "Policy", hint: "Required for an edge or relay if ACLs deny by default." },
   ],
   verb: "Create",
-  line: ({ role, ttl }) => remora("join-token", [], { role, ttl }),
+  line: ({ role, ttl, policy }) => remora("join-token", [], { role, ttl, policy }),
   run: createJoinToken,
 });
 

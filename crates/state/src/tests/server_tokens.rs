@@ -1,0 +1,140 @@
+//! A join token that was made for one server admits that server again, and nobody else.
+
+use remora_model::{ClusterTime, Digest, Folded, NodeId, NodeName, Role, TokenId};
+
+use super::replacement::run;
+use super::{TestStore, founder};
+use crate::names::{NameCommand, NamedTokenPut};
+use crate::{
+    Admission, ClusterBootstrap, Command, Outcome, Settings, SnapshotScope, State, TokenDef,
+    TokenPut, Trust,
+};
+
+const ADDED: u64 = 9;
+
+fn def(id: u64) -> TokenDef {
+    TokenDef { id: TokenId(id), role: Role::Server, public: vec![0; 65].into() }
+}
+
+/// Returns the servers `n1` to `n3`, with the tokens 1 to 3 of `remora init`.
+fn initialized() -> TestStore {
+    let mut store = TestStore { state: State::new(SnapshotScope::Server), entries: Vec::new() };
+    let bootstrap = ClusterBootstrap {
+        cluster: 1,
+        lineage: 1,
+        settings: Settings::default(),
+        founder: Admission { token: Some(TokenId(1)), ..founder() },
+        trust: Trust { root: Some(Digest([7; 32])), offline: (1..=3).map(def).collect() },
+        acl: None,
+    };
+    run(&mut store, Command::Bootstrap(bootstrap));
+    assert!(joins(&mut store, "n2", Role::Server, 2) && joins(&mut store, "n3", Role::Server, 3));
+    store
+}
+
+/// Returns whether an agent with an empty disk is admitted.
+fn joins(store: &mut TestStore, name: &str, role: Role, token: u64) -> bool {
+    let admission = Admission {
+        name: NodeName::new(name).unwrap(),
+        nonce: 100 + u128::from(store.state.applied().index),
+        role,
+        token: Some(TokenId(token)),
+        ..founder()
+    };
+    let outcome = store.apply(ClusterTime(0), Command::Name(NameCommand::Join(admission)));
+    matches!(outcome, Outcome::Admitted { .. })
+}
+
+fn id_of(store: &TestStore, name: &str) -> NodeId {
+    store.state.member_named(name).unwrap().id
+}
+
+/// Removes a server as the leader does when its successor asks for its name.
+fn lose(store: &mut TestStore, name: &str) {
+    run(store, Command::RemoveMember(id_of(store, name)));
+}
+
+/// Removes a server as `remora servers remove` does.
+fn remove(store: &mut TestStore, name: &str) {
+    run(store, Command::Name(NameCommand::Exclude(id_of(store, name))));
+    lose(store, name);
+}
+
+/// Creates a token as `remora servers add` does.
+fn add(store: &mut TestStore, id: u64, name: &str) {
+    let put = NamedTokenPut {
+        token: TokenPut { def: def(id), ttl: None, uses: Some(1) },
+        policies: None,
+        services: None,
+        name: None,
+        server: Some(Folded::new(name)),
+    };
+    run(store, Command::Name(NameCommand::NamedTokenPut(Box::new(put))));
+}
+
+fn assert_admits_nobody(store: &mut TestStore, token: u64, names: &[&str]) {
+    for name in names {
+        for role in [Role::Server, Role::Edge, Role::Relay] {
+            assert!(!joins(store, name, role, token), "token {token} admits {name} as {role:?}");
+        }
+    }
+}
+
+#[test]
+fn the_token_of_a_removed_first_server_admits_nobody_and_the_others_still_return() {
+    for (removed, token, other, other_token) in [("n1", 1, "n2", 2), ("n3", 3, "n1", 1)] {
+        let mut store = initialized();
+        remove(&mut store, removed);
+        lose(&mut store, other);
+        assert_admits_nobody(&mut store, token, &[removed, other, "n4"]);
+        assert_eq!(store.state.token_of_removed_server(), None);
+        assert!(joins(&mut store, other, Role::Server, other_token));
+        assert_eq!(store.state.unlimited_tokens().count(), 0);
+    }
+}
+
+#[test]
+fn the_tokens_of_the_first_servers_are_retired_one_by_one() {
+    let mut store = initialized();
+    for token in [1, 2] {
+        run(&mut store, Command::TokenRetire(TokenId(token)));
+    }
+    assert!(store.state.identity().founding.is_some(), "n3 verifies the cluster by that key");
+    lose(&mut store, "n3");
+    assert!(joins(&mut store, "n3", Role::Server, 3));
+    run(&mut store, Command::TokenRetire(TokenId(3)));
+    assert_eq!(store.state.identity().founding, None);
+}
+
+#[test]
+fn the_token_of_an_added_server_admits_only_its_name_until_it_is_removed() {
+    // A server that is already a member does not use its new token up.
+    for name in ["n4", "n3"] {
+        let mut store = initialized();
+        add(&mut store, ADDED, name);
+        assert_admits_nobody(&mut store, ADDED, &["n5"]);
+        assert!(!joins(&mut store, name, Role::Edge, ADDED));
+        if name == "n4" {
+            assert!(joins(&mut store, name, Role::Server, ADDED));
+        }
+        lose(&mut store, name);
+        assert!(joins(&mut store, name, Role::Server, ADDED));
+        remove(&mut store, name);
+        assert_admits_nobody(&mut store, ADDED, &[name, "n5"]);
+        add(&mut store, ADDED + 1, name);
+        assert!(joins(&mut store, name, Role::Server, ADDED + 1));
+    }
+}
+
+#[test]
+fn a_shared_token_admits_any_server_and_is_reported() {
+    let mut store = TestStore::founded();
+    assert!(joins(&mut store, "n2", Role::Server, 1));
+    assert_eq!(store.state.unlimited_tokens().count(), 2);
+    assert_eq!(store.state.token_of_removed_server(), None);
+    remove(&mut store, "n2");
+    assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new("n2"), TokenId(1))));
+    assert!(joins(&mut store, "n2", Role::Server, 1));
+    run(&mut store, Command::TokenRetire(TokenId(1)));
+    assert_eq!(store.state.token_of_removed_server(), None);
+}
