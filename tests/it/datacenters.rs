@@ -3,6 +3,7 @@
 mod beside_consul;
 mod changes;
 mod crossings;
+mod forwarding;
 
 use std::fs;
 use std::time::Duration;
@@ -312,7 +313,7 @@ fn a_policy_reads_a_linked_catalog_only_if_it_applies_in_that_datacenter() {
 fn a_local_token_crosses_a_link_only_if_it_is_declared_as_shared() {
     // Without ACLs, the other side accepts whatever arrives.
     let remote = remote_server();
-    let link = link_to(remote.spec.loopback, "");
+    let link = link_to(remote.spec.loopback, "forward: true");
     let cluster =
         RestrictedCluster::start_with(|spec| if spec.server { spec.with(&link) } else { spec });
     let (manager, own) = (cluster.manager(), &cluster.manager);

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use remora_lifecycle::rng::Rng;
-use remora_link::{LinkConfig, RemoteServer};
+use remora_link::{Forwarding, LinkConfig, RemoteServer};
 use remora_model::CallError;
 use remora_state::{NoPath, State};
 
@@ -110,7 +110,7 @@ impl Sites {
             services: None,
             max_stale: MAX_STALE,
             translates_wan: false,
-            forwards: true,
+            forwarding: Forwarding::WhileOpen,
             fingerprint: 0,
         };
         for host in local.hosts.iter_mut().filter(|host| host.is_server()) {

@@ -11,7 +11,7 @@ use http::{HeaderValue, Uri};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use remora_link::{HttpServer, LinkConfig, RemoteServer};
+use remora_link::{Forwarding, HttpServer, LinkConfig, RemoteServer};
 use remora_model::{Folded, limits};
 use remora_tls::ClientFiles;
 
@@ -140,10 +140,18 @@ impl LinkSection {
                 .map(|names| Arc::new(names.iter().map(|it| Folded::new(it)).collect())),
             max_stale: self.max_stale.map_or(MAX_STALE, |period| period.0),
             translates_wan: self.translate_wan_addrs.unwrap_or(translates_wan),
-            // A certificate is a credential, which every local caller would borrow.
-            forwards: self.forward.unwrap_or(self.cert_file.is_none()),
+            forwarding: self.forwarding(),
             fingerprint,
         })
+    }
+
+    fn forwarding(&self) -> Forwarding {
+        match self.forward {
+            Some(true) => Forwarding::Always,
+            // A certificate is a credential, which every local caller would borrow.
+            None if self.cert_file.is_none() => Forwarding::WhileOpen,
+            Some(false) | None => Forwarding::Never,
+        }
     }
 
     fn servers(&self, section: &str) -> Result<Vec<Arc<dyn RemoteServer>>> {
@@ -214,6 +222,21 @@ mod tests {
         assert_eq!(fingerprint("a", 1), fingerprint("a", 1));
         assert_ne!(fingerprint("a", 1), fingerprint("b", 1));
         assert_ne!(fingerprint("a", 1), fingerprint("a", 2));
+    }
+
+    #[test]
+    fn only_an_explicit_setting_forwards_in_every_cluster() {
+        for (settings, expected) in [
+            ("", Forwarding::WhileOpen),
+            ("forward: true", Forwarding::Always),
+            ("forward: false", Forwarding::Never),
+            ("cert_file: c", Forwarding::Never),
+            ("cert_file: c, forward: true", Forwarding::Always),
+        ] {
+            let text = format!("datacenters: {{ dc2: {{ http: 'https://a', {settings} }} }}");
+            let file = crate::parse(Path::new("remora.yaml"), &text).unwrap();
+            assert_eq!(file.datacenters.0[0].1.forwarding(), expected, "{settings}");
+        }
     }
 
     #[test]

@@ -89,12 +89,20 @@ pub async fn admit_foreign(
         wait: None,
         has_addresses: false,
         is_anonymous: true,
+        is_secured: is_secured(frontend),
     };
     match frontend.links.forward(name, &question).await {
         Ok(response) if response.status() == StatusCode::OK => Ok(()),
         Ok(_) | Err(ForwardError::Unconfigured) => Err(Denied::Token.into()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns whether the cluster has ACLs or etcd's users. A server that is behind learns of them
+/// first in the view of its own node.
+fn is_secured(frontend: &ConsulContext) -> bool {
+    frontend.cluster.snapshot().requires_authentication()
+        || frontend.cluster.own_node_snapshot().requires_authentication()
 }
 
 /// Returns the request's token, unless that is the anonymous one.
@@ -109,6 +117,8 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     if frontend.cluster.cluster_status().role != Role::Server {
         return forward_through_server(call, body).await;
     }
+    // This comes first, because no other token would help.
+    frontend.links.check_forwarding(datacenter, is_secured(frontend))?;
     keep_local_tokens(call, datacenter).await?;
     let is_read = call.method == Method::GET;
     let body = if is_read { Bytes::new() } else { whole(body, frontend.config.max_body()).await? };
@@ -126,7 +136,10 @@ pub async fn forward(call: &ConsulRequest<'_>, datacenter: &str, body: Body) -> 
     let (method, uri, headers) = (call.method, call.uri.clone(), call.headers);
     let token = own_token(&call.params, headers);
     let is_anonymous = token.is_none() && frontend.cluster.snapshot().acl().enabled();
-    let mut request = Forwarded { method, uri, headers, body, wait, has_addresses, is_anonymous };
+    // ACLs may have been enabled while the body arrived.
+    let is_secured = is_secured(frontend);
+    let mut request =
+        Forwarded { method, uri, headers, body, wait, has_addresses, is_anonymous, is_secured };
     tokio::select! {
         response = frontend.links.forward(datacenter, &request) => return Ok(response?),
         () = frontend.shutdown.begun(), if wait.is_some() => {}
@@ -200,7 +213,7 @@ impl From<ForwardError> for ConsulError {
     fn from(error: ForwardError) -> ConsulError {
         let status = match error {
             ForwardError::Busy(_) => StatusCode::TOO_MANY_REQUESTS,
-            ForwardError::Disabled => StatusCode::FORBIDDEN,
+            ForwardError::Disabled | ForwardError::Secured => StatusCode::FORBIDDEN,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         ConsulError::new(status, error.to_string())

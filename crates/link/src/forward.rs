@@ -1,5 +1,6 @@
 //! Forwards a client's request to another datacenter, with the client's own token.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -29,6 +30,26 @@ const HEAD_START: Duration = Duration::from_secs(2);
 /// The error text of Consul and Remora.
 const NO_LEADER: &[u8] = b"No cluster leader";
 
+/// When a link forwards requests. This cluster does not authorize them, so a link that forwards gives
+/// every local client access to the other side's API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Forwarding {
+    Always,
+    /// Only while this cluster has neither ACLs nor etcd's users. A command can enable both.
+    WhileOpen,
+    Never,
+}
+
+impl Forwarding {
+    fn check(self, is_secured: bool) -> Result<(), ForwardError> {
+        match self {
+            Forwarding::Never => Err(ForwardError::Disabled),
+            Forwarding::WhileOpen if is_secured => Err(ForwardError::Secured),
+            Forwarding::WhileOpen | Forwarding::Always => Ok(()),
+        }
+    }
+}
+
 /// A client's request.
 pub struct Forwarded<'a> {
     pub method: &'a Method,
@@ -41,14 +62,21 @@ pub struct Forwarded<'a> {
     pub has_addresses: bool,
     /// It has no token, although this cluster uses them. Such requests get half of the permits.
     pub is_anonymous: bool,
+    /// Whether this cluster has ACLs or etcd's users.
+    pub is_secured: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum ForwardError {
     #[error("No path to datacenter: this server's config lacks the link")]
     Unconfigured,
-    #[error("the link to the datacenter forwards no requests: see its setting `forward`")]
+    #[error("the link to the datacenter forwards no requests without `forward: true`")]
     Disabled,
+    #[error(
+        "this cluster has ACLs or users, so the link to the datacenter forwards no requests without \
+         `forward: true`"
+    )]
+    Secured,
     #[error("this server already forwards {0} such requests to the datacenter")]
     Busy(usize),
     #[error("{}: {}", consequence(.0), .0)]
@@ -67,17 +95,25 @@ fn consequence(error: &CallError) -> &'static str {
 }
 
 impl Links {
+    /// Fails if [`Links::forward`] would refuse every request for the datacenter.
+    pub fn check_forwarding(&self, datacenter: &str, is_secured: bool) -> Result<(), ForwardError> {
+        self.forwarding_link(datacenter, is_secured).map(drop)
+    }
+
+    fn forwarding_link(&self, name: &str, is_secured: bool) -> Result<Arc<Link>, ForwardError> {
+        let link = self.0.borrow().iter().find(|link| &*link.config.name == name).cloned();
+        let link = link.ok_or(ForwardError::Unconfigured)?;
+        link.config.forwarding.check(is_secured)?;
+        Ok(link)
+    }
+
     /// Sends a request to the datacenter. A write goes to a second server only if it was not sent.
     pub async fn forward(
         &self,
         datacenter: &str,
         request: &Forwarded<'_>,
     ) -> Result<Response<Body>, ForwardError> {
-        let link = self.0.borrow().iter().find(|link| &*link.config.name == datacenter).cloned();
-        let link = link.ok_or(ForwardError::Unconfigured)?;
-        if !link.config.forwards {
-            return Err(ForwardError::Disabled);
-        }
+        let link = self.forwarding_link(datacenter, request.is_secured)?;
         let (permits, max) = match request.wait {
             Some(_) => (&link.waiters, limits::LINK_WAITERS),
             None => (&link.requests, limits::LINK_REQUESTS),

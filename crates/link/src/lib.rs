@@ -44,7 +44,7 @@ use remora_model::limits;
 use remora_state::LinkedServices;
 use remora_telemetry::Metrics;
 
-pub use forward::{ForwardError, Forwarded};
+pub use forward::{ForwardError, Forwarded, Forwarding};
 pub use server::{HttpServer, InvalidServer, RemoteServer};
 
 /// Marks a request that has crossed a link. It never crosses a second one, so links cannot loop.
@@ -67,8 +67,7 @@ pub struct LinkConfig {
     pub max_stale: Duration,
     /// True if tagged `wan` addresses replace the addresses of nodes and instances.
     pub translates_wan: bool,
-    /// False if requests for the datacenter are refused instead of forwarded.
-    pub forwards: bool,
+    pub forwarding: Forwarding,
     /// A hash of the settings and of the files that they name.
     pub fingerprint: u64,
 }

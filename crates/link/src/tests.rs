@@ -24,7 +24,9 @@ use remora_state::{
 use crate::decode::{Catalog, decode};
 use crate::diff::{Outputs, diff, diff_without_growth};
 use crate::fetch::{self, Observation};
-use crate::{ForwardError, Forwarded, Link, LinkConfig, Links, RemoteServer, TOKEN, request};
+use crate::{
+    ForwardError, Forwarded, Forwarding, Link, LinkConfig, Links, RemoteServer, TOKEN, request,
+};
 
 /// Held by the tests that use the memory budget, which is the process's.
 static BUDGET: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -64,7 +66,7 @@ fn config(servers: &[&Arc<Scripted>]) -> LinkConfig {
         services: None,
         max_stale: Duration::from_secs(60),
         translates_wan: false,
-        forwards: true,
+        forwarding: Forwarding::WhileOpen,
         fingerprint: 0,
     }
 }
@@ -410,7 +412,33 @@ fn a_reload_interrupts_only_after_a_change_and_keeps_the_working_address() {
 
 fn forwarded<'a>(method: &'a Method, headers: &'a HeaderMap) -> Forwarded<'a> {
     let (uri, body) = ("/v1/any?dc=dc2".parse().unwrap(), Bytes::new());
-    Forwarded { method, uri, headers, body, wait: None, has_addresses: true, is_anonymous: false }
+    Forwarded {
+        method,
+        uri,
+        headers,
+        body,
+        wait: None,
+        has_addresses: true,
+        is_anonymous: false,
+        is_secured: false,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_secured_cluster_forwards_only_if_the_link_says_so() {
+    for (forwarding, is_secured, is_sent) in [
+        (Forwarding::WhileOpen, false, true),
+        (Forwarding::WhileOpen, true, false),
+        (Forwarding::Always, true, true),
+        (Forwarding::Never, false, false),
+    ] {
+        let (links, headers, remote) = (Links::default(), HeaderMap::new(), server(|| ok("[]")));
+        links.configure(vec![LinkConfig { forwarding, ..config(&[&remote]) }]);
+        let request = Forwarded { is_secured, ..forwarded(&Method::GET, &headers) };
+        let error = links.forward("dc2", &request).await.err();
+        assert_eq!(error.is_some_and(|why| why.to_string().contains("`forward: true`")), !is_sent);
+        assert_eq!(remote.requests.lock().unwrap().len(), usize::from(is_sent));
+    }
 }
 
 #[tokio::test(start_paused = true)]
