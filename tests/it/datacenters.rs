@@ -3,6 +3,7 @@
 mod beside_consul;
 mod changes;
 mod crossings;
+mod denials;
 mod forwarding;
 
 use std::fs;

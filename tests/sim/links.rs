@@ -108,6 +108,7 @@ impl Sites {
             servers: servers.collect(),
             token: None,
             services: None,
+            spellings: Vec::new(),
             max_stale: MAX_STALE,
             translates_wan: false,
             forwarding: Forwarding::WhileOpen,

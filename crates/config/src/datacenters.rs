@@ -138,6 +138,7 @@ impl LinkSection {
             token: token.transpose()?,
             services: services
                 .map(|names| Arc::new(names.iter().map(|it| Folded::new(it)).collect())),
+            spellings: services.into_iter().flatten().map(|name| name.as_str().into()).collect(),
             max_stale: self.max_stale.map_or(MAX_STALE, |period| period.0),
             translates_wan: self.translate_wan_addrs.unwrap_or(translates_wan),
             forwarding: self.forwarding(),

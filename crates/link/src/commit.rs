@@ -120,15 +120,13 @@ impl Writer<'_> {
         catalog: Arc<Catalog>,
         outputs: Outputs,
     ) -> Result<(), NotCommitted> {
-        let row = |omission: Option<&str>| {
-            let error = omission.map(|text| error(LinkErrorKind::Incomplete, text));
-            Arc::new(LinkRow { freshness: Freshness::Current, error, ..configured.clone() })
-        };
         let remote = catalog.clone();
         let whole = move |local: &State| diff(local, &remote, outputs);
-        let result = self.write_diff(configured, row(catalog.omission.as_deref()), whole).await;
+        let row = current_row(configured, &catalog, catalog.omission.as_deref());
+        let result = self.write_diff(configured, row, whole).await;
         if let Err(NotCommitted::NoSpace(why)) = &result {
-            let row = row(Some(&format!("new instances are missing: {why}")));
+            let omission = format!("new instances are missing: {why}");
+            let row = current_row(configured, &catalog, Some(&omission));
             self.write_diff(configured, row, move |local| diff_without_growth(local, &catalog))
                 .await?;
         }
@@ -178,6 +176,18 @@ impl Writer<'_> {
 
 fn not_committed(why: impl ToString) -> NotCommitted {
     NotCommitted::Other(why.to_string())
+}
+
+/// Returns the row of a link whose catalog has arrived.
+fn current_row(configured: &LinkRow, catalog: &Catalog, omission: Option<&str>) -> Arc<LinkRow> {
+    let mut row = LinkRow { freshness: Freshness::Current, ..configured.clone() };
+    row.error = omission.map(|text| error(LinkErrorKind::Incomplete, text));
+    if let Some(denial) = &catalog.denial {
+        row.error = Some(error(LinkErrorKind::Rejected, &denial.text));
+        // Every agent fails the lookups of a service that is not in this list.
+        row.services = row.services.map(|listed| Arc::new(&*listed - &denial.unavailable));
+    }
+    Arc::new(row)
 }
 
 /// Returns the row of a link from which no new catalog has arrived.

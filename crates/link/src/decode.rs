@@ -41,6 +41,15 @@ pub struct Catalog {
     pub has_cursor: bool,
     /// What is missing, and why.
     pub omission: Option<String>,
+    pub denial: Option<Denial>,
+}
+
+/// The listed services that the link's token may not read.
+#[derive(Debug)]
+pub struct Denial {
+    pub text: String,
+    /// Those without instances that could stay, whose lookups must fail.
+    pub unavailable: BTreeSet<Folded>,
 }
 
 #[derive(Debug)]

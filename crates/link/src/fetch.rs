@@ -1,5 +1,6 @@
 //! Reads the catalog of another datacenter whenever it changes.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,8 +18,10 @@ use remora_state::{LinkError, State};
 
 use crate::cursor_losses::CursorLosses;
 use crate::decode::Catalog;
+use crate::denials::Denials;
 use crate::diff::lost_service;
 use crate::request::{self, Response, error};
+use crate::rights::find_denied;
 use crate::{CLUSTER_HEADER, CURSOR_HEADER, Link, LinkConfig, RemoteServer};
 
 /// The route of Consul's web UI. No other returns nodes, instances and checks at one index.
@@ -92,10 +95,11 @@ pub struct Reader<'a> {
 impl Reader<'_> {
     pub async fn run(&self) -> Infallible {
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_RETRY_DELAY);
+        let mut denials = Denials::default();
         loop {
             for (position, server) in self.link.servers() {
                 let mut pause = Duration::ZERO;
-                let Err(why) = self.follow(&**server, &mut backoff, &mut pause).await;
+                let Err(why) = self.follow(&**server, &mut denials, &mut backoff, &mut pause).await;
                 let why = error(why.kind, &format!("{}: {}", server.address(), why.text));
                 self.link.prefer_successor_of(position);
                 self.observed.send_modify(|observation| observation.fail(why));
@@ -109,6 +113,7 @@ impl Reader<'_> {
     async fn follow(
         &self,
         server: &dyn RemoteServer,
+        denials: &mut Denials,
         backoff: &mut Backoff,
         pause: &mut Duration,
     ) -> Result<Infallible, LinkError> {
@@ -132,14 +137,24 @@ impl Reader<'_> {
             let next =
                 response.number(CURSOR_HEADER).filter(|_| losses.allows_cursor(Instant::now()));
             transfer = response.transfer;
+            let origin = response.number(CLUSTER_HEADER).map(|id| id.to_string());
             let begun = Instant::now();
-            let catalog = self.decode(response).await;
+            let catalog = self.decode(response, origin.as_deref()).await;
             let decoding = begun.elapsed() * PAUSE_FACTOR;
             *pause = (transfer.min(MAX_TRANSFER_PAUSE) + decoding).max(MIN_PAUSE);
-            let catalog = Catalog { has_cursor: next.is_some(), ..catalog? };
+            let mut catalog = Catalog { has_cursor: next.is_some(), ..catalog? };
             if catalog.changed.is_some() && cursor.is_none() {
                 let text = "the response has only changes, but none were requested";
                 return Err(error(Invalid, text));
+            }
+            if !self.add_denials(server, origin.is_some(), denials, &mut catalog).await? {
+                (index, cursor) = (0, None);
+                continue;
+            }
+            if let Some(origin) = origin {
+                for node in catalog.nodes.values_mut() {
+                    node.def.meta.insert(remora_model::ORIGIN.to_owned(), origin.clone());
+                }
             }
             let paused = sleep(std::mem::take(pause));
             let is_complete = self.publish(catalog).await;
@@ -177,25 +192,42 @@ impl Reader<'_> {
         received.await
     }
 
-    async fn decode(&self, response: Response) -> Result<Catalog, LinkError> {
-        let (config, origin) = (self.link.config.clone(), response.number(CLUSTER_HEADER));
+    /// `origin` is the id of the other cluster, if that is a Remora.
+    async fn decode(&self, response: Response, origin: Option<&str>) -> Result<Catalog, LinkError> {
+        let config = self.link.config.clone();
         let decoded = run_blocking(move || response.decode(&config)).await;
         let decoded = decoded.unwrap_or_else(|why| Err(why.into()));
-        let mut catalog = decoded.map_err(|why| error(Invalid, &why.to_string()))?;
-        let Some(origin) = origin.map(|id| id.to_string()) else { return Ok(catalog) };
+        let catalog = decoded.map_err(|why| error(Invalid, &why.to_string()))?;
+        let Some(origin) = origin else { return Ok(catalog) };
         let outage = self.observed.borrow().outage();
         if outage.is_none_or(|outage| outage.age() < self.link.config.max_stale)
             && let Some(service) =
-                lost_service(&(self.stored)(), &catalog, &origin, &self.link.config)
+                lost_service(&(self.stored)(), &catalog, origin, &self.link.config)
         {
             let text =
                 format!("the cluster was reinstalled, and lacks the service {service}: restore it");
             return Err(error(Invalid, &text));
         }
-        for node in catalog.nodes.values_mut() {
-            node.def.meta.insert(remora_model::ORIGIN.to_owned(), origin.clone());
-        }
         Ok(catalog)
+    }
+
+    /// Finds out which listed services are missing because the token may not read them. Returns
+    /// false if the whole catalog must be read again.
+    async fn add_denials(
+        &self,
+        server: &dyn RemoteServer,
+        is_remora: bool,
+        denials: &mut Denials,
+        catalog: &mut Catalog,
+    ) -> Result<bool, LinkError> {
+        let (config, stored) = (&self.link.config, (self.stored)());
+        let missing = denials.find_missing(config, &stored, catalog);
+        if !denials.is_answered(&missing, Instant::now()) {
+            let items: BTreeSet<_> = missing.values().flatten().cloned().collect();
+            let lacking = find_denied(config, server, is_remora, &items).await?;
+            denials.record(missing, &lacking, Instant::now());
+        }
+        Ok(denials.apply(catalog, &stored, config.max_stale, Instant::now()))
     }
 
     /// Hands the catalog to the writer, and returns whether that has stored all of it.

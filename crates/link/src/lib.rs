@@ -18,12 +18,14 @@
 mod commit;
 mod cursor_losses;
 mod decode;
+mod denials;
 mod diff;
 mod fetch;
 mod forward;
 mod json;
 mod report;
 mod request;
+mod rights;
 mod server;
 mod standby;
 mod supervisor;
@@ -64,6 +66,8 @@ pub struct LinkConfig {
     pub token: Option<HeaderValue>,
     /// `None` replicates all services that the token may read.
     pub services: Option<LinkedServices>,
+    /// The same names as the config spells them, because Consul's ACL rules are case-sensitive.
+    pub spellings: Vec<Arc<str>>,
     pub max_stale: Duration,
     /// True if tagged `wan` addresses replace the addresses of nodes and instances.
     pub translates_wan: bool,

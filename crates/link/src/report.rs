@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use remora_cluster::Cluster;
 use remora_lifecycle::{Level, StatusBoard, Subject};
 use remora_model::{Feature, Role};
-use remora_state::{Freshness, LinkRow, State, Topic};
+use remora_state::{Freshness, LinkErrorKind, LinkRow, State, Topic};
 use remora_telemetry::{Labels, Metrics};
 
 use crate::Link;
@@ -88,9 +88,18 @@ impl Reporter {
     }
 }
 
+/// Returns whether the link works, except that its token may not read a listed service.
+pub fn has_denial(row: &LinkRow) -> bool {
+    row.freshness == Freshness::Current
+        && row.error.as_ref().is_some_and(|error| error.kind == LinkErrorKind::Rejected)
+}
+
 fn problem(row: &LinkRow) -> Option<(Level, String)> {
     let (level, effect) = match row.freshness {
         Freshness::Current if row.error.is_none() => return None,
+        Freshness::Current if has_denial(row) => {
+            (Level::Failed, "a listed service is not updated, and its lookups fail after max_stale")
+        }
         Freshness::Current => (Level::Warning, "the catalog is incomplete"),
         Freshness::Connecting => (Level::Warning, "lookups fail until its catalog has arrived"),
         Freshness::Stale(_) if row.is_expired() => (Level::Failed, "lookups fail after max_stale"),

@@ -4,11 +4,12 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 use axum::body::Body;
+use bytes::Bytes;
 use flate2::read::GzDecoder;
 use futures::TryStreamExt as _;
-use http::header::{ACCEPT_ENCODING, AsHeaderName, CONTENT_ENCODING};
+use http::header::{ACCEPT_ENCODING, AsHeaderName, CONTENT_ENCODING, CONTENT_TYPE};
 use http::response::Parts;
-use http::{HeaderValue, Request, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
@@ -53,9 +54,37 @@ pub async fn get(
     target: &str,
     limit: Duration,
 ) -> Result<Response, LinkError> {
-    let mut request = Request::default();
+    let mut request = Request::new(Bytes::new());
     // With `dc`, an agent of the wrong datacenter refuses.
     *request.uri_mut() = format!("{target}&dc={}", config.name).parse().unwrap_or_default();
+    let response = send(config, server, request, limit).await?;
+    if matches!(response.head.status, StatusCode::OK | StatusCode::GONE) {
+        return Ok(response);
+    }
+    Err(response.rejection())
+}
+
+/// Sends a question in JSON, and returns the response whatever its status.
+pub async fn post(
+    config: &LinkConfig,
+    server: &dyn RemoteServer,
+    route: &'static str,
+    body: String,
+    limit: Duration,
+) -> Result<Response, LinkError> {
+    let mut request = Request::new(Bytes::from(body));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = Uri::from_static(route);
+    request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    send(config, server, request, limit).await
+}
+
+async fn send(
+    config: &LinkConfig,
+    server: &dyn RemoteServer,
+    mut request: Request<Bytes>,
+    limit: Duration,
+) -> Result<Response, LinkError> {
     let headers = request.headers_mut();
     headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     headers.insert(VIA_LINK, HeaderValue::from_static("true"));
@@ -65,13 +94,7 @@ pub async fn get(
     let arrived = Instant::now();
     let (bytes, memory) = read_body(body).await?;
     let transfer = arrived.elapsed().saturating_sub(memory.waited);
-    let status = head.status;
-    let response = Response { head, transfer, bytes, _memory: memory };
-    if matches!(status, StatusCode::OK | StatusCode::GONE) {
-        return Ok(response);
-    }
-    let text = response.plain(MAX_ERROR_TEXT).unwrap_or_default();
-    Err(error(Rejected, &format!("{status}: {}", String::from_utf8_lossy(&text).trim())))
+    Ok(Response { head, transfer, bytes, _memory: memory })
 }
 
 /// Keeps the body as it was sent. Decoding it during the transfer would make all links wait for the
@@ -122,6 +145,12 @@ impl Response {
         let mut plain = Vec::new();
         self.content().take(max as u64).read_to_end(&mut plain)?;
         Ok(plain)
+    }
+
+    /// Returns the status and the text of a response that is an error.
+    pub fn rejection(&self) -> LinkError {
+        let text = self.plain(MAX_ERROR_TEXT).unwrap_or_default();
+        error(Rejected, &format!("{}: {}", self.head.status, String::from_utf8_lossy(&text).trim()))
     }
 
     pub fn is_small(&self) -> bool {

@@ -15,6 +15,7 @@ use remora_lifecycle::{Level, StatusBoard};
 use remora_model::Folded;
 use remora_state::Freshness;
 
+use crate::report::has_denial;
 use crate::{Link, LinkConfig, Links, request};
 
 const SUBJECT: &str = "datacenters";
@@ -59,8 +60,9 @@ async fn probe(link: &Link, cluster: &Cluster) -> Option<String> {
     let limit = INTERVAL * 2 + LAG + PAUSE_PER_NAME * name_count(cluster);
     let checked = timeout(limit, check_rights(&link.config, cluster)).await;
     let why = checked.unwrap_or_else(|_| Err("timed out".to_owned())).err()?;
-    let is_current = cluster.snapshot().link(name)?.freshness == Freshness::Current;
-    is_current.then(|| format!("this server could not take over the link to {name}: {why}"))
+    let row = cluster.snapshot().link(name)?.clone();
+    let works_for_leader = row.freshness == Freshness::Current && !has_denial(&row);
+    works_for_leader.then(|| format!("this server could not take over the link to {name}: {why}"))
 }
 
 /// A token without rights gets filtered results instead of an error.

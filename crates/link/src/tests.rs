@@ -1,6 +1,7 @@
 //! Hostile catalogs, the order of changes, and forwarding, with scripted servers.
 
 mod balancer;
+mod denials;
 
 use std::io::Write as _;
 use std::sync::{Arc, Mutex};
@@ -64,6 +65,7 @@ fn config(servers: &[&Arc<Scripted>]) -> LinkConfig {
         servers: servers.iter().map(|it| Arc::clone(it) as Arc<dyn RemoteServer>).collect(),
         token: Some(HeaderValue::from_static("of the link")),
         services: None,
+        spellings: Vec::new(),
         max_stale: Duration::from_secs(60),
         translates_wan: false,
         forwarding: Forwarding::WhileOpen,

@@ -43,7 +43,10 @@ pub enum NotHeld {
     TooLarge(String),
     #[error("this agent has too little memory for the catalog, and does not hold {0}")]
     NoMemory(String),
-    #[error("the service {0:?} is not in the `services` of the link to its datacenter")]
+    #[error(
+        "the service {0:?} is not in the `services` of the link to its datacenter, or the link's \
+         token may not read it"
+    )]
     NotLinked(String),
 }
 

@@ -51,6 +51,12 @@ fn random_changes_of_rows_and_rights_arrive() {
         let mut rng = StdRng::seed_from_u64(1);
         let hidden = [r#"service "private""#, r#"service "db""#, r#"node "n1""#];
         for round in 0..45 {
+            // A listed service would also count as denied if the hidden node had all its instances.
+            if round == 30 {
+                for service in ["web", "db"] {
+                    register(&manager, "n0", "10.0.0.9", service, "passing");
+                }
+            }
             if round % 15 == 0 {
                 let all =
                     r#"node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }"#;
@@ -60,6 +66,10 @@ fn random_changes_of_rows_and_rights_arrive() {
             }
             (0..=round % 4).for_each(|_| change_at_random(&manager, &mut rng));
             for service in ["web", "db"] {
+                // A listed service that is denied keeps its last instances.
+                if !settings.is_empty() && service == "db" && round / 15 == 1 {
+                    continue;
+                }
                 let expected = rows(&remote.client(), service).unwrap();
                 eventually(&expected, TIMEOUT, || match rows(&local.client(), service)? {
                     found if found == expected => Ok(()),

@@ -31,6 +31,7 @@ fn no_agent_of_a_cluster_with_acls_lends_an_open_datacenter() {
     let cluster =
         RestrictedCluster::start_with(|spec| if spec.server { spec.with(&link) } else { spec });
     let (manager, edge) = (cluster.manager(), cluster.edge.client());
+    cluster.set_rules(r#"node_prefix "" { policy = "read" } service "web" { policy = "read" }"#);
     await_addresses(&manager, "web", &["10.0.0.2"]);
     await_addresses(&edge, "web", &[]);
     for client in [&manager, &cluster.server.client(), &edge] {

@@ -1,0 +1,164 @@
+//! Decides what happens to a listed service that the link's token may not read.
+//!
+//! Such a service is treated like a link in an outage: its last instances stay for `max_stale`, and
+//! then its lookups fail. They never report that it has no instance. The other services stay current.
+//!
+//! A link without `services` has no denials: there, the token's policy selects the services.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use remora_model::Folded;
+use remora_state::{CheckRow, InstanceView, State};
+
+use crate::LinkConfig;
+use crate::decode::{Catalog, Check, Denial, Node};
+use crate::rights::Item;
+
+/// How long the other side's answer is used, unless other services go missing. A change of rights
+/// does not show in the catalog if the service has no instance.
+const ANSWER_TTL: Duration = Duration::from_secs(5);
+
+/// The listed services without instances, each with the rights that would show its last ones.
+pub type Missing = BTreeMap<Folded, BTreeSet<Item>>;
+
+/// The denied services of one link, since this leader has started it.
+#[derive(Default)]
+pub struct Denials {
+    denied: BTreeMap<Folded, Denied>,
+    /// Those whose instances are still stored.
+    kept: BTreeSet<Folded>,
+    /// The last question, and when it was answered.
+    answered: Option<(Missing, Instant)>,
+}
+
+struct Denied {
+    /// The first right that the token lacks.
+    item: Item,
+    since: Instant,
+}
+
+impl Denials {
+    /// Returns the listed services of which the catalog shows no instance.
+    pub fn find_missing(&self, config: &LinkConfig, stored: &State, catalog: &Catalog) -> Missing {
+        let mut missing = Missing::new();
+        if config.spellings.is_empty() {
+            return missing;
+        }
+        let instances = catalog.nodes.values().flat_map(|node| node.instances.values());
+        let present: BTreeSet<Folded> = instances.map(|(def, _)| Folded::of(&def.name)).collect();
+        for spelling in &config.spellings {
+            let name = Folded::of(spelling);
+            let denied = self.denied.get(&name);
+            // A removal among changes is real, because other rights invalidate the cursor.
+            let is_unchanged =
+                catalog.changed.is_some() && denied.is_none() && stored.has_service(name.as_str());
+            if is_unchanged || present.contains(&name) {
+                continue;
+            }
+            let mut items = BTreeSet::new();
+            for view in stored.instances(name.as_str()) {
+                items.insert(Item::Service(view.instance.def.name.clone()));
+                items.insert(Item::Node(view.node.def.name.clone()));
+            }
+            if items.is_empty() {
+                items.insert(Item::Service(spelling.clone()));
+                items.extend(denied.map(|denied| denied.item.clone()));
+            }
+            missing.insert(name, items);
+        }
+        missing
+    }
+
+    /// Returns whether the last answer still applies.
+    pub fn is_answered(&self, missing: &Missing, now: Instant) -> bool {
+        self.answered.as_ref().is_some_and(|(asked, at)| asked == missing && now < *at + ANSWER_TTL)
+    }
+
+    /// Records which of the rights in `missing` the token lacks.
+    pub fn record(&mut self, missing: Missing, lacking: &BTreeSet<Item>, now: Instant) {
+        let before = std::mem::take(&mut self.denied);
+        for (name, items) in &missing {
+            if let Some(item) = items.intersection(lacking).next() {
+                let since = before.get(name).map_or(now, |denied| denied.since);
+                self.denied.insert(name.clone(), Denied { item: item.clone(), since });
+            }
+        }
+        self.answered = Some((missing, now));
+    }
+
+    /// Adds the denials to the catalog, with the stored instances that stay. Returns false if it
+    /// has only changes, but instances must go that no change will ever remove.
+    pub fn apply(
+        &mut self,
+        catalog: &mut Catalog,
+        stored: &State,
+        max_stale: Duration,
+        now: Instant,
+    ) -> bool {
+        let (mut kept, mut unavailable) = (BTreeSet::new(), BTreeSet::new());
+        for (name, denied) in &self.denied {
+            if stored.has_service(name.as_str()) && now.duration_since(denied.since) < max_stale {
+                kept.insert(name.clone());
+            } else {
+                unavailable.insert(name.clone());
+            }
+        }
+        if catalog.changed.is_some() && !self.kept.is_subset(&kept) {
+            return false;
+        }
+        for view in kept.iter().flat_map(|name| stored.instances(name.as_str())) {
+            keep_instance(catalog, stored, &view);
+        }
+        self.kept = kept;
+        catalog.denial = self.describe().map(|text| Denial { text, unavailable });
+        true
+    }
+
+    fn describe(&self) -> Option<String> {
+        let (name, denied) = self.denied.first_key_value()?;
+        let subject = match &denied.item {
+            Item::Service(service) => format!("the service {service:.64}"),
+            Item::Node(node) => format!("the node {node:.64} of the service {:.64}", name.as_str()),
+        };
+        let others = match self.denied.len() - 1 {
+            0 => String::new(),
+            count => format!(" (and {count} more)"),
+        };
+        Some(format!(
+            "the link's token may not read {subject}{others}: grant that, or remove the service \
+             from `services`"
+        ))
+    }
+}
+
+/// Copies a stored instance into the catalog. Rows of the catalog take precedence.
+fn keep_instance(catalog: &mut Catalog, stored: &State, view: &InstanceView<'_>) {
+    let name = &view.instance.node;
+    if let Some(changed) = &mut catalog.changed {
+        // Changes leave the instance alone, unless they remove its whole node.
+        let Some(ids) = changed.get_mut(name) else { return };
+        if !catalog.nodes.contains_key(name) {
+            *ids = stored.instances_on_node(name).map(|row| row.def.id.clone()).collect();
+        }
+    }
+    let node = catalog.nodes.entry(name.clone()).or_insert_with(|| Node {
+        def: view.node.def.clone(),
+        checks: view.node_checks.iter().map(|row| copy_check(row)).collect(),
+        instances: BTreeMap::new(),
+    });
+    // The id of a check is unique within its node, so another instance may have taken it over.
+    let others = node.instances.values().flat_map(|(_, checks)| checks).chain(&node.checks);
+    let taken: BTreeSet<_> = others.map(|check| &check.def.id).collect();
+    let checks = view.checks.iter().filter(|row| !taken.contains(&row.def.id));
+    let checks: Vec<Check> = checks.map(|row| copy_check(row)).collect();
+    let def = &view.instance.def;
+    node.instances.entry(Arc::clone(&def.id)).or_insert_with(|| ((**def).clone(), checks));
+}
+
+fn copy_check(row: &CheckRow) -> Check {
+    Check { def: (*row.def).clone(), status: row.status, output: row.output.to_string() }
+}

@@ -1,0 +1,155 @@
+//! Listed services that the link's token may not read.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::*;
+use crate::denials::Denials;
+use crate::rights::{Item, find_denied};
+
+/// A link that lists `web` and `DB`, with the catalog that it has stored.
+struct Replica {
+    config: LinkConfig,
+    denials: Denials,
+    state: State,
+    now: Instant,
+}
+
+fn instance(name: &str, port: u16) -> Value {
+    json!({ "ID": name, "Service": name, "Address": "", "Port": port })
+}
+
+/// Returns a whole catalog with a server, and a node with these instances.
+fn whole(instances: &[Value]) -> Value {
+    let checks = json!([check("db", "critical", "")]);
+    json!([node("server", json!([]), json!([])), node("vm", json!(instances), checks)])
+}
+
+fn denied_service(name: &str) -> [Item; 1] {
+    [Item::Service(name.into())]
+}
+
+impl Replica {
+    fn new() -> Replica {
+        let spellings: Vec<Arc<str>> = vec!["web".into(), "DB".into()];
+        let services = Some(Arc::new(spellings.iter().map(Folded::of).collect()));
+        let config = LinkConfig { services, spellings, ..config(&[]) };
+        let mut state = State::default();
+        let bootstrap = ClusterBootstrap::unshared(NodeName::new("n").unwrap());
+        apply(&mut state, Command::Bootstrap(bootstrap));
+        Replica { config, denials: Denials::default(), state, now: Instant::now() }
+    }
+
+    fn with_both_services() -> Replica {
+        let mut replica = Replica::new();
+        replica.receive(&whole(&[instance("web", 1), instance("db", 1)]), &[]).unwrap();
+        replica
+    }
+
+    /// Stores a response, and returns its catalog unless a whole one is needed.
+    fn receive(&mut self, response: &Value, lacking: &[Item]) -> Option<Catalog> {
+        let mut remote = catalog(response, &self.config);
+        let stored = self.state.link_catalog("dc2");
+        let missing = self.denials.find_missing(&self.config, &stored, &remote);
+        self.denials.record(missing, &lacking.iter().cloned().collect(), self.now);
+        if !self.denials.apply(&mut remote, &stored, self.config.max_stale, self.now) {
+            return None;
+        }
+        let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
+        let row = LinkRow { position: 0, services: None, max_stale, freshness, error: None };
+        let (ops, row) = (diff(&stored, &remote, Outputs::Compare).concat(), Some(Arc::new(row)));
+        let update = LinkUpdate { name: "dc2".into(), term: 1, ops, row };
+        apply(&mut self.state, Command::Link(Box::new(update)));
+        Some(remote)
+    }
+
+    fn instances(&self, service: &str) -> Vec<(i32, Health)> {
+        let stored = self.state.link_catalog("dc2");
+        stored.instances(service).map(|view| (view.instance.def.port, view.health())).collect()
+    }
+}
+
+#[test]
+fn a_denied_service_keeps_its_instances_while_others_change() {
+    let (mut replica, lacking) = (Replica::with_both_services(), denied_service("db"));
+    let denial = replica.receive(&whole(&[instance("web", 2)]), &lacking).unwrap().denial.unwrap();
+    assert!(denial.text.contains("may not read the service db") && denial.unavailable.is_empty());
+    assert_eq!(replica.instances("web"), [(2, Health::Passing)]);
+    assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
+    // The node has no readable instance left, so the changes omit it.
+    let removal = json!({ "Changed": [["vm", "web"]], "Nodes": [] });
+    assert!(replica.receive(&removal, &lacking).unwrap().denial.is_some());
+    assert!(replica.instances("web").is_empty());
+    assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
+}
+
+#[test]
+fn a_readable_service_without_instances_is_empty() {
+    let mut replica = Replica::with_both_services();
+    assert!(replica.receive(&whole(&[instance("web", 1)]), &[]).unwrap().denial.is_none());
+    assert!(replica.instances("db").is_empty());
+}
+
+#[test]
+fn a_service_whose_nodes_are_all_hidden_is_denied() {
+    let (mut replica, lacking) = (Replica::with_both_services(), [Item::Node("vm".into())]);
+    let elsewhere = json!([node("other", json!([instance("web", 2)]), json!([]))]);
+    let denial = replica.receive(&elsewhere, &lacking).unwrap().denial.unwrap();
+    assert!(denial.text.contains("the node vm of the service db:"), "{}", denial.text);
+    assert_eq!(replica.instances("web"), [(2, Health::Passing)]);
+    assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
+}
+
+#[test]
+fn after_max_stale_a_denied_service_is_unavailable() {
+    let (mut replica, lacking) = (Replica::with_both_services(), denied_service("db"));
+    let (web, unchanged) = (whole(&[instance("web", 1)]), json!({ "Changed": [], "Nodes": [] }));
+    replica.receive(&web, &lacking).unwrap();
+    replica.now += replica.config.max_stale;
+    assert!(replica.receive(&unchanged, &lacking).is_none());
+    for response in [&web, &unchanged] {
+        let denial = replica.receive(response, &lacking).unwrap().denial.unwrap();
+        assert_eq!(denial.unavailable, BTreeSet::from([Folded::new("db")]));
+        assert!(replica.instances("db").is_empty());
+    }
+}
+
+#[test]
+fn a_service_that_was_never_readable_is_unavailable_by_its_spelling_in_the_config() {
+    let received = Replica::new().receive(&whole(&[instance("web", 1)]), &denied_service("DB"));
+    assert_eq!(received.unwrap().denial.unwrap().unavailable, BTreeSet::from([Folded::new("db")]));
+}
+
+#[test]
+fn kept_instances_go_once_the_service_is_readable_and_empty() {
+    let (mut replica, web) = (Replica::with_both_services(), whole(&[instance("web", 1)]));
+    replica.receive(&web, &denied_service("db")).unwrap();
+    assert!(replica.receive(&json!({ "Changed": [], "Nodes": [] }), &[]).is_none());
+    assert!(replica.receive(&web, &[]).unwrap().denial.is_none());
+    assert!(replica.instances("db").is_empty());
+}
+
+fn reject(status: u16, text: &'static str) -> Result<Response<Body>, CallError> {
+    Ok(Response::builder().status(status).body(text.into()).unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_answer_or_the_lack_of_acls_tells_the_rights() {
+    let _budget = BUDGET.lock().await;
+    let items = BTreeSet::from([Item::Service("db".into()), Item::Node("vm".into())]);
+    let cases: [(Script, Option<usize>); 8] = [
+        (|| ok(r#"[{"Allow":false},{"Allow":true}]"#), Some(1)),
+        (|| ok("[false,false]"), Some(2)),
+        (|| reject(401, "ACL support disabled"), Some(0)),
+        (|| reject(404, ""), Some(0)),
+        (|| reject(403, "ACL not found"), None),
+        (|| reject(500, "No cluster leader"), None),
+        (|| ok("[true]"), None),
+        (|| Err(CallError::Lost("closed".into())), None),
+    ];
+    for (case, (script, expected)) in cases.into_iter().enumerate() {
+        let denied = find_denied(&config(&[]), &*server(script), false, &items).await;
+        assert_eq!(denied.ok().map(|denied| denied.len()), expected, "case {case}");
+    }
+}

@@ -1,0 +1,98 @@
+//! A listed service that the link's token may not read is an error, and is never reported as empty.
+
+use super::*;
+
+const NODES: &str = r#"node_prefix "" { policy = "read" }"#;
+
+/// Lets the policy `link` read all nodes and these services.
+fn share(manager: &Client, policy: &str, services: &[&str]) {
+    let rules = services.iter().map(|name| format!(r#"service "{name}" {{ policy = "read" }}"#));
+    let rules = format!("{NODES}\n{}", rules.collect::<Vec<_>>().join("\n"));
+    put(manager, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "link", "Rules": rules }));
+}
+
+/// Registers `web` and `db` on one node. Returns the id of a policy that reads both, and its token.
+fn prepare_remote(manager: &Client) -> (String, String) {
+    for service in ["web", "db"] {
+        register(manager, "vm", "10.0.0.2", service, "passing");
+    }
+    let policy = put(manager, "/v1/acl/policy", json!({ "Name": "link", "Rules": NODES }));
+    let policy = policy["ID"].as_str().unwrap().to_owned();
+    share(manager, &policy, &["web", "db"]);
+    let token = put(manager, "/v1/acl/token", json!({ "Policies": [{ "ID": policy }] }));
+    (policy, token["SecretID"].as_str().unwrap().to_owned())
+}
+
+/// `datacenter` is the name of the other side.
+fn check_denials(manager: &Client, policy: &str, local: &Agent, datacenter: &str) {
+    let client = local.client();
+    let count = |service: &str| {
+        let response = client.get(&format!("/v1/health/service/{service}?dc={datacenter}"));
+        let response = response.unwrap();
+        (response.status == 200).then(|| response.json().as_array().unwrap().len())
+    };
+    let is_reported = || client.get("/status").unwrap().text().contains("may not read the service");
+    wait_until("both services", || count("web") == Some(1) && count("db") == Some(1));
+
+    share(manager, policy, &["web"]);
+    register(manager, "second", "10.0.0.3", "web", "passing");
+    wait_until("the denial", || {
+        assert_eq!(count("db"), Some(1));
+        is_reported() && count("web") == Some(2)
+    });
+    let status = run_ok(local, "remora status --check; echo \"exit $?\"");
+    assert!(!status.ends_with("exit 0\n"), "{status}");
+    put(manager, "/v1/catalog/deregister", json!({ "Node": "vm", "ServiceID": "web" }));
+    wait_until("the removal", || count("web") == Some(1));
+    assert_eq!(count("db"), Some(1));
+
+    put(manager, "/v1/catalog/deregister", json!({ "Node": "vm", "ServiceID": "db" }));
+    share(manager, policy, &["web", "db"]);
+    register(manager, "third", "10.0.0.4", "web", "passing");
+    eventually("the empty service", TIMEOUT, || match (count("db"), is_reported()) {
+        (Some(0), false) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+
+    // No instance is left that could stay.
+    share(manager, policy, &["web"]);
+    eventually("the failing lookup", TIMEOUT, || match (count("db"), is_reported()) {
+        (None, true) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    let failover = json!({ "Service": "db", "Failover": { "NearestN": 1 } });
+    let query = json!({ "Name": "q", "Service": failover });
+    assert_eq!(client.post("/v1/query", query.to_string()).unwrap().status, 200);
+    assert!(client.get("/v1/query/q/execute").unwrap().text().contains("token may not read"));
+}
+
+#[test]
+fn a_service_that_a_remora_denies_is_not_absent() {
+    let (remote, manager) = secured_remote();
+    let (policy, token) = prepare_remote(&manager);
+    let file = remote.path("link-token");
+    fs::write(&file, token).unwrap();
+    let settings = format!("services: [web, db], token_file: {}", file.display());
+    let local =
+        Agent::start(AgentSpec::server("local").with(&link_to(remote.spec.loopback, &settings)));
+    check_denials(&manager, &policy, &local, "dc2");
+}
+
+#[test]
+#[ignore = "needs Consul"]
+fn a_service_that_consul_filters_is_not_absent() {
+    let consul = Setup::new();
+    let _process = consul.start_consul();
+    let (policy, token) = prepare_remote(&consul.consul);
+    let file = |name| consul.dir.path().join(name);
+    fs::write(file("link-token"), token).unwrap();
+    let link = json!({
+        "http": format!("https://{}:8501", consul.address.0), "server_name": "server.dc1.consul",
+        "ca_file": file("consul-agent-ca.pem"), "token_file": file("link-token"),
+        "cert_file": file("dc1-server-consul-0.pem"), "key_file": file("dc1-server-consul-0-key.pem"),
+        "services": ["web", "db"],
+    });
+    let settings = format!("datacenter: east\ndatacenters: {}", json!({ "dc1": link }));
+    let local = Agent::start(AgentSpec::server("local").with(&settings));
+    check_denials(&consul.consul, &policy, &local, "dc1");
+}
