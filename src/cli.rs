@@ -24,7 +24,7 @@ use clap::{FromArgMatches as _, Parser};
 use futures::FutureExt as _;
 use tokio::runtime::Runtime;
 
-use remora_client::Error;
+use remora_client::{Client, Error};
 use remora_lifecycle::process;
 use remora_telemetry::{flush_outputs, print_error};
 use remora_text::errors::error_message;
@@ -78,6 +78,11 @@ impl<E: Into<anyhow::Error>> From<E> for CliError {
 impl CliError {
     fn usage(error: impl Into<anyhow::Error>) -> CliError {
         CliError { exit: Exit::Usage, error: error.into() }
+    }
+
+    /// Returns whether the agent has denied a request of this client.
+    fn is_denial(&self, api: &Client) -> bool {
+        self.error.downcast_ref::<Error>().is_some_and(|error| api.is_denial(error))
     }
 
     /// Appends advice to the message, if there is any.

@@ -4,17 +4,17 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use remora_client::Client;
+use remora_client::{Client, Error, Reason};
 use remora_text::errors::error_message;
 use remora_text::printable;
 
 use super::connection::ApiArgs;
-use super::{Exit, Result};
+use super::{CliError, Exit, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Calls `attempt` until it succeeds, and returns the client that it used. Prints each new reason
-/// for waiting. After the timeout, returns the last error.
+/// for waiting. Returns the last error after the timeout, or as soon as waiting cannot help.
 pub(super) async fn retry<T>(
     args: &ApiArgs,
     timeout: Duration,
@@ -29,7 +29,7 @@ pub(super) async fn retry<T>(
             Ok(value) => return Ok((api, value)),
             Err(failure) => failure,
         };
-        if matches!(failure.exit, Exit::Usage) || started.elapsed() >= timeout {
+        if is_final(&failure, &api) || started.elapsed() >= timeout {
             return Err(failure);
         }
         let reason = error_message(&failure.error);
@@ -39,4 +39,14 @@ pub(super) async fn retry<T>(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Unknown credentials are not final: the servers may be starting with them in their config.
+fn is_final(failure: &CliError, api: &Client) -> bool {
+    if failure.is_denial(api) && !api.has_credentials() {
+        return true;
+    }
+    let error = failure.error.downcast_ref::<Error>();
+    failure.exit == Exit::Usage
+        || error.is_some_and(|error| error.has_reason(Reason::MissingPermission))
 }

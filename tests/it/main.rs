@@ -22,6 +22,7 @@ mod consul_snapshots;
 mod current_consul;
 mod datacenters;
 mod definitions;
+mod denied_commands;
 mod discovery;
 mod dns;
 mod docs;

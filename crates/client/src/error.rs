@@ -81,6 +81,20 @@ impl Error {
         }
     }
 
+    /// Returns whether the agent has rejected the credentials or their rights. An invalid token does
+    /// not count if the client `can_log_in`, because that gives it a new one.
+    pub(crate) fn is_denial(&self, can_log_in: bool) -> bool {
+        match self {
+            Error::Login(error) => {
+                error.has_reason(Reason::WrongPassword) || error.is_denial(false)
+            }
+            _ if self.has_status(StatusCode::UNAUTHORIZED) || self.has_reason(Reason::NoUser) => {
+                !can_log_in
+            }
+            _ => self.has_status(StatusCode::FORBIDDEN),
+        }
+    }
+
     /// Returns whether the agent is not a server, or the caller is not an operator. Waiting changes
     /// neither.
     pub fn is_refusal(&self) -> bool {
@@ -105,6 +119,28 @@ mod tests {
         ] {
             assert_eq!(error.is_transient(), expected, "{error:?}");
             assert_eq!(Error::Login(Box::new(error)).is_transient(), expected);
+        }
+    }
+
+    #[test]
+    fn only_rejected_credentials_and_rights_are_denials() {
+        let login = |error| Error::Login(Box::new(error));
+        let rejected = |status, message: &str| Error::Rejected {
+            status: StatusCode::from_u16(status).unwrap(),
+            message: message.to_owned(),
+            explanation: String::new(),
+        };
+        for (error, can_log_in, expected) in [
+            (rejected(403, "Permission denied"), true, true),
+            (rejected(401, "etcdserver: invalid auth token"), false, true),
+            (rejected(401, "etcdserver: invalid auth token"), true, false),
+            (rejected(400, "etcdserver: user name is empty"), false, true),
+            (login(rejected(400, "etcdserver: authentication failed, invalid user")), true, true),
+            (login(rejected(503, "etcdserver: no leader")), true, false),
+            (rejected(429, "too many requests"), false, false),
+            (rejected(500, "No cluster leader"), false, false),
+        ] {
+            assert_eq!(error.is_denial(can_log_in), expected, "{error:?}");
         }
     }
 }

@@ -151,6 +151,12 @@ impl Client {
         self.has_token || self.user.is_some()
     }
 
+    /// Returns whether the error is about this client's credentials or rights, so that it must not
+    /// be treated as an outage.
+    pub fn is_denial(&self, error: &Error) -> bool {
+        error.is_denial(self.user.is_some())
+    }
+
     /// Returns the error for a response that no agent would send.
     pub fn unexpected_response(&self) -> Error {
         Error::Unexpected { agent: self.agents.current().label.clone() }

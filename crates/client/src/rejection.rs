@@ -69,6 +69,10 @@ const KNOWN: [(&[&str], &str); 11] = [
 pub enum Reason {
     AuthDisabled,
     LeaseExists,
+    /// The agent knows the token, which lacks a permission.
+    MissingPermission,
+    /// etcd's users are enabled, and the request has no credentials.
+    NoUser,
     NothingRestored,
     RevokedToken,
     StaleKey,
@@ -78,6 +82,7 @@ pub enum Reason {
     UnknownCheck,
     UnknownNode,
     UnknownParameter,
+    WrongPassword,
 }
 
 impl Reason {
@@ -86,6 +91,8 @@ impl Reason {
         match self {
             Reason::AuthDisabled => message.contains("authentication is not enabled"),
             Reason::LeaseExists => message.contains("lease already exists"),
+            Reason::MissingPermission => begins(403, "Permission denied: token with AccessorID"),
+            Reason::NoUser => status == 400 && message.ends_with("user name is empty"),
             Reason::NothingRestored => begins(503, "nothing was "),
             Reason::RevokedToken => begins(500, "Invalid Token: it was imported before"),
             Reason::StaleKey => status == 409 && message.contains("stale"),
@@ -98,6 +105,7 @@ impl Reason {
             Reason::UnknownCheck => message.contains("Unknown check ID"),
             Reason::UnknownNode => message.contains("No node found with name"),
             Reason::UnknownParameter => begins(400, "the parameters are"),
+            Reason::WrongPassword => status == 400 && message.contains("authentication failed"),
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -51,7 +50,7 @@ pub(super) async fn run(subject: &Subject) -> Result {
         let listing = match api.instances(&args.name, args.tag.as_deref(), mode).await {
             Ok(listing) => listing,
             // A failure of the first request is not retried, nor is a denial.
-            Err(error) if reported.is_none() || error.has_status(StatusCode::FORBIDDEN) => {
+            Err(error) if reported.is_none() || api.is_denial(&error) => {
                 return Err(error.into());
             }
             Err(error) => {

@@ -102,6 +102,9 @@ impl<'a> KeyWatch<'a> {
                     Some(failure) => failure,
                 },
             };
+            if failure.is_denial(self.api) {
+                return Err(failure);
+            }
             note!("the watch was interrupted, reconnecting: {:#}", failure.error);
             sleep(backoff.next_delay()).await;
         }
@@ -137,7 +140,7 @@ impl<'a> KeyWatch<'a> {
                 match list(self.api, &self.range, Some(before)).await {
                     Ok(listing) => self.known = Some(KeyRevisions::from(listing)),
                     // The requested revision is compacted, or still in the future.
-                    Err(_) if self.args.rev.is_some() => {}
+                    Err(failure) if self.args.rev.is_some() && !failure.is_denial(self.api) => {}
                     Err(failure) => return Ok(StreamEnd::Disconnected(failure)),
                 }
             }

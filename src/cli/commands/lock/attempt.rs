@@ -205,9 +205,9 @@ impl<'a> LockAttempt<'a> {
     }
 
     /// Treats a failure as transient and reports it as the reason for waiting. Returns the failure
-    /// if the user chose not to wait.
+    /// if it is a denial, or the user chose not to wait.
     fn tolerate(&mut self, failure: CliError) -> Result {
-        if self.request.max_wait() == Some(Duration::ZERO) {
+        if failure.is_denial(self.api) || self.request.max_wait() == Some(Duration::ZERO) {
             return Err(failure);
         }
         self.wait_for(format!("{:#}", failure.error))

@@ -51,6 +51,7 @@ pub(super) fn render(api: &Client, template: &Template) -> Result<Outcome> {
             environment.insert(OWN_NODE.to_owned(), node);
             environment.insert(OWN_DATACENTER.to_owned(), datacenter);
         }
+        Err(failure) if api.is_denial(&failure) => return Err(failure.into()),
         Err(failure) => return render_without_agent(template, explain(failure)),
     }
     let mut results = Results::from([(Dependency::Datacenters, Fetched::Complete)]);
