@@ -20,6 +20,7 @@ use super::accounts::Owner;
 use super::attributes::{self, CopiedAttributes};
 use super::config::Attributes;
 use super::error::WriteError;
+use super::last_access::Access;
 use super::stand_in;
 
 /// Part of the name of each temporary file.
@@ -28,7 +29,9 @@ const STAGE: &str = ".remora-stage-";
 static RUN_ID: LazyLock<String> = LazyLock::new(|| format!("{:08x}", rand::random::<u32>()));
 /// Longest file name, in bytes, that leaves room for the rest of a temporary file's name.
 pub(super) const NAME_MAX: usize = 200;
+/// The mode of a new file, which the kernel reduces by the umask.
 const DEFAULT_MODE: u32 = 0o644;
+const PRIVATE_MODE: u32 = 0o600;
 pub(super) const PERMISSION_BITS: u32 = 0o7777;
 const OWNER_WRITES: u32 = 0o200;
 /// Number of links in a row that the kernel follows.
@@ -52,11 +55,17 @@ pub(super) struct StagedFile {
 pub(super) struct RequiredAttributes {
     pub(super) mode: Option<u32>,
     pub(super) owner: Owner,
+    /// Applies where nothing is configured, if the file has been deleted.
+    pub(super) former: Option<Access>,
 }
 
 impl RequiredAttributes {
     pub(super) fn find(attributes: &Attributes) -> Result<RequiredAttributes, WriteError> {
-        Ok(RequiredAttributes { mode: attributes.mode, owner: Owner::find(attributes)? })
+        Ok(RequiredAttributes {
+            mode: attributes.mode,
+            owner: Owner::find(attributes)?,
+            former: None,
+        })
     }
 }
 
@@ -133,7 +142,8 @@ impl StagedFile {
         self.path.as_deref().unwrap_or(&self.destination)
     }
 
-    /// Creates an empty file that only its owner can read until `copy_attributes` sets its mode.
+    /// Creates an empty file. Unless it gets the default mode, only its owner can read it until
+    /// `copy_attributes` has run.
     /// Returns `None` if a destination that `exists` is in a directory without write access, and
     /// there is no other place for the file.
     fn create(
@@ -142,8 +152,10 @@ impl StagedFile {
         scratch_dir: Option<&Path>,
     ) -> Result<Option<File>, WriteError> {
         let name = stage_name(&self.destination, scratch_dir.is_some());
+        let has_own_mode = exists || self.required.mode.is_some() || self.required.former.is_some();
+        let mode = if has_own_mode { PRIVATE_MODE } else { DEFAULT_MODE };
         let open =
-            |path: &Path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+            |path: &Path| OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
         let mut path = directory_of(&self.destination).join(&name);
         let mut opened = open(&path);
         self.to_remove = Some(path.clone());
@@ -175,18 +187,8 @@ impl StagedFile {
         old: Option<&fs::Metadata>,
         file: &File,
     ) -> Result<(), WriteError> {
-        let RequiredAttributes { mode, owner } = self.required;
-        let Some(old) = old else {
-            attributes::set_owner(file, owner)
-                .map_err(WriteError::io("set the owner of", &self.destination))?;
-            let set = attributes::set_mode(file, mode.unwrap_or(DEFAULT_MODE));
-            // Some file systems have one mode for all files. That is fine unless a mode is
-            // configured.
-            return match mode {
-                Some(_) => set.map_err(WriteError::io("set the mode of", &self.destination)),
-                None => Ok(()),
-            };
-        };
+        let Some(old) = old else { return self.set_new_attributes(file) };
+        let RequiredAttributes { mode, owner, .. } = self.required;
         let mode = mode.unwrap_or(old.mode() & PERMISSION_BITS);
         let copied = attributes::copy(&self.destination, old, file, (owner, mode))
             .map_err(WriteError::io("set the owner and mode of", &self.destination))?;
@@ -199,6 +201,24 @@ impl StagedFile {
             self.method = WriteMethod::InPlace(why);
         } else if copied == CopiedAttributes::Unreadable {
             return Err(WriteError::Unreadable { path: self.destination.clone() });
+        }
+        Ok(())
+    }
+
+    /// Sets the attributes of a file that replaces none.
+    fn set_new_attributes(&self, file: &File) -> Result<(), WriteError> {
+        let RequiredAttributes { mode, owner, former } = self.required;
+        let former_mode = former.map(|former| attributes::restore_owner(file, former, owner));
+        attributes::set_owner(file, owner)
+            .map_err(WriteError::io("set the owner of", &self.destination))?;
+        if let Some(mode) = mode {
+            return attributes::set_mode(file, mode)
+                .map_err(WriteError::io("set the mode of", &self.destination));
+        }
+        if let Some(mode) = former_mode {
+            // Some file systems have one mode for all files. That is fine unless a mode is
+            // configured.
+            let _ = attributes::set_mode(file, mode);
         }
         Ok(())
     }
@@ -232,7 +252,7 @@ impl StagedFile {
     /// Overwrites the file. Owner and mode are set first, as the text may be a secret. A mode that
     /// forbids writing is set afterwards.
     fn write_in_place(&self, text: &[u8]) -> Result<(), WriteError> {
-        let (path, RequiredAttributes { mode, owner }) = (&self.destination, self.required);
+        let (path, RequiredAttributes { mode, owner, .. }) = (&self.destination, self.required);
         set_owner(path, owner)?;
         mode.map_or(Ok(()), |mode| set_mode(path, mode | OWNER_WRITES))?;
         let old = fs::read(path);

@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 
 use super::accounts::Owner;
+use super::last_access::Access;
 
 /// The kernel's limit for a value, and for a list of names.
 const XATTR_MAX: usize = 64 * 1024;
@@ -99,6 +100,21 @@ fn copy_owner(had: &Metadata, new: &File, owner: Owner) -> io::Result<bool> {
         set_owner(new, owner)?;
     }
     Ok(is_set(new.metadata()?))
+}
+
+/// Gives `new` the owner and group of a deleted file, unless others are `configured` or the agent
+/// cannot. Returns the mode that lets no further group read it.
+pub(super) fn restore_owner(new: &File, former: Access, configured: Owner) -> u32 {
+    let group = configured.group.unwrap_or(former.group);
+    let has_group = set_owner(new, Owner { user: None, group: Some(group) }).is_ok();
+    // Only root may change a file's owner (chown(2)).
+    let user = configured.user.unwrap_or(former.user);
+    let _ = set_owner(new, Owner { user: Some(user), group: None });
+    if has_group {
+        return former.mode;
+    }
+    // The members of the agent's group were among the others.
+    (former.mode & !0o070) | ((former.mode & 0o007) << 3)
 }
 
 /// Sets the configured owner and group of a file if they differ.

@@ -56,7 +56,7 @@ pub struct ForEachSpec {
 }
 
 /// Owner, group and permission bits of a written file. `None` keeps those of an existing file. A
-/// new file then belongs to the agent's user and has mode 0644.
+/// new file then belongs to the agent's user and has mode 0644 less the umask.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Attributes {
     pub mode: Option<u32>,

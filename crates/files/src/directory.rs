@@ -8,6 +8,7 @@ use remora_lifecycle::disk::create_dir_durably;
 
 use super::atomic_write::{self, InPlaceReason, RequiredAttributes, StagedFile, WriteMethod};
 use super::error::WriteError;
+use super::last_access::LastAccess;
 use super::layout::{Layout, LayoutError};
 use super::manifest::{self, Manifest};
 use super::message::Message;
@@ -72,6 +73,7 @@ impl Directory {
         cluster: String,
         layout: Layout,
         required: RequiredAttributes,
+        last_access: &LastAccess,
     ) -> StagedUpdate {
         let spared = self.files_of_listed_entries(&layout);
         self.identities.retain(|file, _| self.owned.files.contains(file));
@@ -89,6 +91,7 @@ impl Directory {
         prepared.wanted.files.extend(self.owned.files.intersection(&layout.held).cloned());
         for (file, value) in layout.files {
             let destination = self.root.join(&file);
+            let required = RequiredAttributes { former: last_access.get(&destination), ..required };
             match self.check_destination(&file) {
                 Ok(()) => match atomic_write::stage(&destination, &value, required, scratch_dir) {
                     Ok(staged) => prepared.staged.extend(staged.map(|it| (file.clone(), it))),

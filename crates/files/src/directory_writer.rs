@@ -11,6 +11,7 @@ use super::atomic_write::RequiredAttributes;
 use super::config::{Argv, Attributes};
 use super::directory::{Directory, StagedUpdate, UpdateResult};
 use super::error::WriteError;
+use super::last_access::LastAccess;
 use super::layout::{Layout, LayoutError};
 use super::message::Message;
 use super::pending_reload::PendingReload;
@@ -20,6 +21,7 @@ use super::{command, writers};
 pub(super) struct DirectoryWriter {
     pub(super) root: PathBuf,
     pub(super) attributes: Attributes,
+    pub(super) last_access: LastAccess,
     pub(super) check: Option<Argv>,
     /// The reload mark, created before a file changes.
     pub(super) pending_reload: Option<PendingReload>,
@@ -72,13 +74,14 @@ impl DirectoryWriter {
         let cluster = format!("{:032x}", state.identity().cluster);
         let (root, attributes) = (self.root.clone(), self.attributes.clone());
         let (scratch_dir, directory) = (self.scratch_dir.clone(), self.directory.take());
+        let last_access = self.last_access.clone();
         writers::run(move || {
             let required = RequiredAttributes::find(&attributes)?;
             let mut directory = match directory {
                 Some(directory) => directory,
                 None => Directory::open(&root, scratch_dir)?,
             };
-            let prepared = directory.prepare(cluster, layout(), required);
+            let prepared = directory.prepare(cluster, layout(), required, &last_access);
             Ok((directory, prepared))
         })
         .await?

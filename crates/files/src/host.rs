@@ -16,6 +16,7 @@ use remora_render::{Host, HostAddress};
 use remora_text::errors::reason;
 
 use super::config::Attributes;
+use super::last_access::LastAccess;
 
 /// Interval at which the files that a template has read are checked for changes.
 const FILE_POLL: Duration = Duration::from_secs(2);
@@ -141,18 +142,31 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 pub(super) struct Destinations {
     files: Vec<(PathBuf, Option<FileStamp>)>,
     attributes: Attributes,
+    last_access: LastAccess,
 }
 
 impl Destinations {
     /// Blocks while it reads the files' metadata.
-    pub(super) fn of(paths: Vec<PathBuf>, attributes: Attributes) -> Destinations {
-        let files = paths.iter().map(|path| (path.clone(), FileStamp::of(path, &attributes)));
-        Destinations { files: files.collect(), attributes }
+    pub(super) fn of(
+        paths: Vec<PathBuf>,
+        attributes: Attributes,
+        last_access: LastAccess,
+    ) -> Destinations {
+        last_access.retain(&paths);
+        let mut destinations = Destinations { files: Vec::new(), attributes, last_access };
+        for path in paths {
+            let stamp = destinations.stamp(&path);
+            destinations.files.push((path, stamp));
+        }
+        destinations
+    }
+
+    fn stamp(&self, path: &Path) -> Option<FileStamp> {
+        self.last_access.observe(path).map(|metadata| FileStamp::of(&metadata, &self.attributes))
     }
 
     fn first_changed<'a>(&self, files: &'a [(PathBuf, Option<FileStamp>)]) -> Option<&'a Path> {
-        let changed =
-            files.iter().find(|(path, was)| FileStamp::of(path, &self.attributes) != *was);
+        let changed = files.iter().find(|(path, was)| self.stamp(path) != *was);
         changed.map(|(path, _)| path.as_path())
     }
 
@@ -201,11 +215,11 @@ impl ReadFiles {
 
 impl FileStamp {
     fn of_content(path: &Path) -> Option<FileStamp> {
-        FileStamp::of(path, &Attributes::default())
+        fs::metadata(path).ok().map(|metadata| FileStamp::of(&metadata, &Attributes::default()))
     }
 
-    fn of(path: &Path, configured: &Attributes) -> Option<FileStamp> {
-        let stamp = |metadata: Metadata| FileStamp {
+    fn of(metadata: &Metadata, configured: &Attributes) -> FileStamp {
+        FileStamp {
             inode: metadata.ino(),
             len: metadata.len(),
             modified: metadata.modified().ok(),
@@ -214,7 +228,6 @@ impl FileStamp {
                 configured.owner.is_some().then(|| metadata.uid()),
                 configured.group.is_some().then(|| metadata.gid()),
             ],
-        };
-        fs::metadata(path).ok().map(stamp)
+        }
     }
 }

@@ -16,6 +16,7 @@ mod freshness;
 mod guard;
 mod host;
 mod key_reads;
+mod last_access;
 mod layout;
 mod manifest;
 mod message;
@@ -54,6 +55,7 @@ use directory_writer::DirectoryWriter;
 use for_each::{ForEachJob, Templates};
 use freshness::Freshness;
 use host::Destinations;
+use last_access::LastAccess;
 use metrics::FileMetrics;
 use pending_reload::PendingReload;
 use prefix::PrefixJob;
@@ -87,6 +89,8 @@ pub struct Files {
     reloads: Reloads,
     tried: TriedCommands,
     running: BTreeMap<PathBuf, Running>,
+    /// Outlasts a change of an entry's definition.
+    last_access: BTreeMap<PathBuf, LastAccess>,
     progress: watch::Sender<Progress>,
     renders: Renders,
 }
@@ -126,6 +130,7 @@ pub fn start(
         environment: Arc::new(environment_of(cluster, &config)),
         scratch_dir: config.data_dir.unwrap_or_else(std::env::temp_dir),
         running: BTreeMap::new(),
+        last_access: BTreeMap::new(),
         progress,
         renders: Renders::default(),
     };
@@ -167,6 +172,7 @@ impl Files {
                 self.context.status_board.clear(&subject(&file));
                 self.file_metrics.forget(&file);
                 self.renders.remove(&file);
+                self.last_access.remove(&path);
                 self.progress.send_modify(|progress| _ = progress.outdated.remove(&file));
             }
         }
@@ -211,9 +217,11 @@ impl Files {
         let scratch_dir = check.as_ref().map(|_| self.scratch_dir.clone());
         let environment = self.environment.clone();
         let runner = self.runner(path, wait, check.as_ref(), reload_handle, freshness, &stop);
+        let last_access = runner.last_access.clone();
         let writer = || DirectoryWriter {
             root: path.clone(),
             attributes: attributes.clone(),
+            last_access: last_access.clone(),
             check: check.clone(),
             pending_reload: pending_reload.clone(),
             scratch_dir: scratch_dir.clone(),
@@ -221,8 +229,14 @@ impl Files {
         };
         let ended = match &definition {
             Definition::Template(spec, template) => {
-                let job =
-                    TemplateJob::new(spec, template, environment, pending_reload, scratch_dir);
+                let job = TemplateJob::new(
+                    spec,
+                    template,
+                    environment,
+                    pending_reload,
+                    scratch_dir,
+                    last_access,
+                );
                 self.spawn("files-template", runner, job)
             }
             Definition::ForEach(spec, each, content) => {
@@ -258,7 +272,7 @@ impl Files {
     }
 
     fn runner(
-        &self,
+        &mut self,
         path: &Path,
         wait: Wait,
         check: Option<&Argv>,
@@ -285,6 +299,7 @@ impl Files {
             file,
             update: Some(progress::OpenUpdate::begin(&self.progress)),
             destinations: Destinations::default(),
+            last_access: self.last_access.entry(path.to_owned()).or_default().clone(),
         }
     }
 

@@ -20,6 +20,7 @@ use super::config::{Attributes, ShrinkLimit, TemplateSpec};
 use super::error::WriteError;
 use super::guard::{ShrinkGuard, missing_instances};
 use super::host::{LocalHost, ReadFiles};
+use super::last_access::{Access, LastAccess};
 use super::message::Message;
 use super::old_text;
 use super::pending_reload::PendingReload;
@@ -41,6 +42,7 @@ pub(super) struct TemplateJob {
     /// The text that this job has left in the file, if a rollback or the shrink guard needs it. What
     /// another program has made of the file is no measure for them.
     last_text: Option<Bytes>,
+    last_access: LastAccess,
 }
 
 /// The dependencies of a rendering.
@@ -76,6 +78,7 @@ impl TemplateJob {
         environment: Arc<BTreeMap<String, String>>,
         pending_reload: Option<PendingReload>,
         scratch_dir: Option<PathBuf>,
+        last_access: LastAccess,
     ) -> TemplateJob {
         TemplateJob {
             spec: Arc::new(spec.clone()),
@@ -86,6 +89,7 @@ impl TemplateJob {
             swept: false,
             shrink_guard: ShrinkGuard::default(),
             last_text: None,
+            last_access,
         }
     }
 
@@ -100,7 +104,10 @@ impl TemplateJob {
         let shrink = self.spec.guard.shrink.filter(|limit| !self.shrink_guard.accepts(*limit, now));
         let last_text = self.last_text.clone();
         let max_old = last_text.as_ref().map_or(u64::MAX, |text| text.len() as u64);
+        let last_access = self.last_access.clone();
         let work = writers::run(move || {
+            // Also if this run writes nothing: the file may be deleted before the next one.
+            last_access.observe(&spec.destination);
             if !swept {
                 let directory = atomic_write::directory_of(&spec.destination);
                 atomic_write::sweep(directory, Some(&spec.destination));
@@ -134,7 +141,8 @@ impl TemplateJob {
                 let new = text.len() as u64;
                 return (reads, WriteOutcome::TooSmall { old, new, limit });
             }
-            let outcome = match stage(&spec, &text, scratch_dir.as_deref()) {
+            let former = last_access.get(&spec.destination);
+            let outcome = match stage(&spec, &text, former, scratch_dir.as_deref()) {
                 Ok(None) => WriteOutcome::Unchanged,
                 Ok(Some(staged)) if spec.check.is_some() => WriteOutcome::Staged(staged),
                 Ok(Some(staged)) => {
@@ -212,7 +220,8 @@ impl FileJob for TemplateJob {
     async fn restore(&mut self) -> Result<bool, WriteError> {
         let Some(pending_reload) = self.pending_reload.clone() else { return Ok(false) };
         let spec = self.spec.clone();
-        let restored = writers::run(move || restore(&spec, &pending_reload)).await??;
+        let former = self.last_access.get(&spec.destination);
+        let restored = writers::run(move || restore(&spec, former, &pending_reload)).await??;
         let is_restored = restored.is_some();
         self.last_text = restored.or(self.last_text.take());
         Ok(is_restored)
@@ -237,13 +246,14 @@ pub(super) fn failure(template: &Template, error: &Error, denied: Option<&Denied
 pub(super) fn stage(
     spec: &TemplateSpec,
     text: &[u8],
+    former: Option<Access>,
     scratch_dir: Option<&Path>,
 ) -> Result<Option<StagedFile>, WriteError> {
     let directory = atomic_write::directory_of(&spec.destination);
     if !spec.create_dirs && !directory.exists() {
         return Err(WriteError::NoDirectory { path: directory.to_owned() });
     }
-    let required = RequiredAttributes::find(&spec.attributes)?;
+    let required = RequiredAttributes { former, ..RequiredAttributes::find(&spec.attributes)? };
     atomic_write::stage(&spec.destination, text, required, scratch_dir)
 }
 
@@ -267,10 +277,11 @@ pub(super) fn commit(
 /// file still has it.
 fn restore(
     spec: &TemplateSpec,
+    former: Option<Access>,
     pending_reload: &PendingReload,
 ) -> Result<Option<Bytes>, WriteError> {
     let Some(old) = pending_reload.old_text() else { return Ok(None) };
-    let staged = stage(spec, &old, None)?;
+    let staged = stage(spec, &old, former, None)?;
     // The old text is kept until a reload has succeeded: the next text may fail before that.
     Ok(staged.map(StagedFile::commit).transpose()?.map(|_| old.into()))
 }

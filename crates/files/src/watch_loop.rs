@@ -20,6 +20,7 @@ use super::debounce::Debounce;
 use super::error::WriteError;
 use super::freshness::{Freshness, Run};
 use super::host::{Destinations, ReadFiles};
+use super::last_access::LastAccess;
 use super::message::Message;
 use super::metrics::FileMetric;
 use super::progress::{Obstacle, OpenUpdate, Outdated, Progress};
@@ -160,6 +161,7 @@ pub(super) struct Runner {
     pub(super) stop: Shutdown,
     /// Empty while no file is up to date.
     pub(super) destinations: Destinations,
+    pub(super) last_access: LastAccess,
 }
 
 impl Runner {
@@ -264,7 +266,8 @@ impl Runner {
     }
 
     async fn record_destinations(&mut self, (paths, attributes): (Vec<PathBuf>, Attributes)) {
-        let destinations = writers::run(|| Destinations::of(paths, attributes));
+        let last_access = self.last_access.clone();
+        let destinations = writers::run(|| Destinations::of(paths, attributes, last_access));
         self.destinations = destinations.await.unwrap_or_default();
     }
 

@@ -33,7 +33,7 @@ fn write(directory: &Path, n: usize) {
     let mut spec = template_at("", directory.join("out"));
     spec.backup = true;
     let reload = PendingReload::for_file(&spec.destination, directory, true);
-    let staged = stage(&spec, text(n).as_bytes(), None).expect("staged").expect("a new text");
+    let staged = stage(&spec, text(n).as_bytes(), None, None).expect("staged").expect("a new text");
     let outcome = commit(staged, &spec, Some(&reload), None);
     assert!(matches!(outcome, WriteOutcome::Committed(_)));
     reload.settle();

@@ -13,10 +13,11 @@ use crate::accounts::Owner;
 use crate::atomic_write::{
     InPlaceReason, RequiredAttributes, WriteMethod, overwrite, stage, sweep,
 };
+use crate::last_access::Access;
 
 /// All attributes stay as they are.
 const KEPT: RequiredAttributes =
-    RequiredAttributes { mode: None, owner: Owner { user: None, group: None } };
+    RequiredAttributes { mode: None, owner: Owner { user: None, group: None }, former: None };
 
 fn with_mode(mode: u32) -> RequiredAttributes {
     RequiredAttributes { mode: Some(mode), ..KEPT }
@@ -337,4 +338,20 @@ fn no_user_loses_read_access() {
     // If all users can read the file, no user loses access.
     let (_dir, file) = in_unprivileged_directory(5003, 5003, 0o644);
     assert_eq!(write_unprivileged(&file).map(|(way, _)| way), Ok(WriteMethod::Renamed));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_deleted_file_returns_to_its_group_and_to_no_other() {
+    for (group, expected) in [(SHARED, (SHARED, 0o640)), (5003, (NOBODY, 0o600))] {
+        let (_dir, file) = in_unprivileged_directory(NOBODY, group, 0o640);
+        fs::remove_file(&file).expect("deleted");
+        let former = Some(Access { mode: 0o640, user: NOBODY, group });
+        as_unprivileged_user(|| {
+            let staged = stage(&file, b"new", RequiredAttributes { former, ..KEPT }, None);
+            staged.expect("staged").expect("it differs").commit().expect("committed");
+        });
+        let metadata = fs::metadata(&file).expect("a file");
+        assert_eq!((metadata.gid(), metadata.mode() & 0o7777), expected);
+    }
 }

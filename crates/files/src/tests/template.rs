@@ -149,7 +149,9 @@ async fn the_mode_is_kept_or_set() {
     world.start(vec![kept, set, plain], vec![]);
     world.rendered().await;
     let mode = |name: &str| fs::metadata(world.path(name)).expect("a file").mode() & 0o7777;
-    assert_eq!((mode("kept"), mode("set"), mode("plain")), (0o600, 0o640, 0o644));
+    // It has mode 0666 less the umask.
+    world.write("probe", "");
+    assert_eq!((mode("kept"), mode("set"), mode("plain")), (0o600, 0o640, mode("probe") & 0o644));
     assert_eq!(world.read("kept"), "1");
 }
 

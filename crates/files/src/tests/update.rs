@@ -182,3 +182,32 @@ async fn edited_and_deleted_destinations_are_reported_until_a_reload_restores_th
     assert_eq!(world.read("d/.remora-files"), manifest);
     assert!(crate::manifest::path(&world.path("emptied")).exists());
 }
+
+#[tokio::test]
+async fn a_deleted_file_returns_with_its_mode_unless_one_is_configured() {
+    let world = World::new();
+    world.put("conf/a", "1").await;
+    let mut templates = ["same", "changed", "configured"].map(|name| world.template("1", name));
+    let prefixes = vec![world.prefix("conf", "d")];
+    let mut files = world.start(templates.to_vec(), prefixes.clone());
+    world.rendered().await;
+    let names = ["same", "changed", "configured", "d/a"];
+    let paths = names.map(|name| world.path(name));
+    for path in &paths {
+        // No umask yields this mode.
+        std::fs::set_permissions(path, Permissions::from_mode(0o700)).unwrap();
+        std::fs::write(path, "edited").unwrap();
+    }
+    let levels = || ["same", "changed", "configured", "d"].map(|name| world.status(name).0);
+    until("the agent has seen each file", || levels() == [Level::Warning; 4]).await;
+    for path in &paths {
+        std::fs::remove_file(path).unwrap();
+    }
+
+    templates[1] = world.template("2", "changed");
+    templates[2].attributes.mode = Some(0o640);
+    files.update(&config(templates.into(), prefixes)).await.unwrap();
+    until("each is back", || names.map(|name| world.read(name)) == ["1", "2", "1", "1"]).await;
+    let modes = paths.map(|path| path.metadata().unwrap().permissions().mode() & 0o777);
+    assert_eq!(modes, [0o700, 0o700, 0o640, 0o700]);
+}
