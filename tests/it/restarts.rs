@@ -175,7 +175,11 @@ fn a_failed_command_is_reported_in_the_exit_code() {
         ("missing reload", (once("reload: [no-such-command]"), None, "no-such-command")),
         (
             "slow reload",
-            (once("reload: { command: [sleep, '600'], timeout: 100ms }"), None, "sleep 600"),
+            (
+                once("reload: { command: [sleep, '600'], timeout: 100ms }"),
+                None,
+                "sleep was stopped after",
+            ),
         ),
         ("check", (once("check: [sh, -c, 'echo refused; exit 3']"), None, "exit status: 3")),
         ("missing step before", (step("before", "no-such-command"), Some(127), "no-such-command")),

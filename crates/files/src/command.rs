@@ -28,8 +28,10 @@ pub(super) async fn run(
     let output = ended.said.into_text().trim().to_owned();
     match ended.status {
         Some(status) if status.success() => Ok(output),
-        Some(status) => Err(CommandError::Status { command, status: status.to_string(), output }),
-        None => Err(CommandError::TimedOut { command, limit, output }),
+        Some(status) => {
+            Err(CommandError::Status { program, command, status: status.to_string(), output })
+        }
+        None => Err(CommandError::TimedOut { program, command, limit, output }),
     }
 }
 

@@ -61,32 +61,44 @@ impl WriteError {
     }
 }
 
-/// A check or reload command failed. Its text omits the output, which may quote any file.
+/// A check or reload command failed. Its text omits the arguments, which may be credentials, and
+/// the output, which may quote any file.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CommandError {
     #[error("the cluster denies a slot: {0}")]
     NoSlot(String),
     #[error("{program} cannot be started: {}", os_error_text(error))]
     Start { program: String, error: io::Error },
-    #[error("{command} ended with {status}")]
-    Status { command: String, status: String, output: String },
-    #[error("{command} was stopped after {limit:?}")]
-    TimedOut { command: String, limit: Duration, output: String },
+    #[error("{program} ended with {status}")]
+    Status { program: String, command: String, status: String, output: String },
+    #[error("{program} was stopped after {limit:?}")]
+    TimedOut { program: String, command: String, limit: Duration, output: String },
+    #[error(
+        "the agent has never found the PID file {}: start the app, or correct `pid_file`",
+        path.display()
+    )]
+    NoPidFile { path: PathBuf },
     #[error("cannot send {signal} to the process of {}: {}", path.display(), os_error_text(error))]
     Signal { signal: Signal, path: PathBuf, error: io::Error },
 }
 
 impl CommandError {
-    /// Returns the error with the command's output as its detail.
+    /// Returns the error with the command's arguments and output as its detail.
     pub(super) fn message(&self) -> Message {
         let message = Message::public(self.to_string()).quoting_files();
-        match self {
-            CommandError::Status { output, .. } | CommandError::TimedOut { output, .. }
-                if !output.is_empty() =>
-            {
-                message.with_detail(format!("{self}: {output}"))
+        let (failure, output) = match self {
+            CommandError::Status { command, status, output, .. } => {
+                (format!("{command} ended with {status}"), output)
             }
-            _ => message,
-        }
+            CommandError::TimedOut { command, limit, output, .. } => {
+                (format!("{command} was stopped after {limit:?}"), output)
+            }
+            _ => return message,
+        };
+        message.with_detail(if output.is_empty() {
+            failure
+        } else {
+            format!("{failure}: {output}")
+        })
     }
 }

@@ -268,7 +268,7 @@ impl Files {
         {
             untried.record();
         }
-        self.reloads.handle(spec, pending, freshness)
+        self.reloads.handle(path, spec, pending, freshness)
     }
 
     fn runner(

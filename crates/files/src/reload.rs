@@ -1,6 +1,7 @@
 //! Runs reloads: once for files that change together, within their rate limits, and with retries.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use super::message::Message;
 use super::metrics::FileMetrics;
 use super::pending_reload::PendingReload;
 use super::progress::{Obstacle, Outdated, Progress};
-use super::reload_action;
+use super::reload_action::{self, PidFileHistory};
 use super::reload_schedule::ReloadSchedule;
 use super::reload_slots::{self, Slot, SlotError};
 
@@ -64,6 +65,8 @@ struct ChangedFile {
     destination: Arc<Destination>,
     /// That of the destination at the time of the request.
     generation: u64,
+    /// True for the first text since the file was configured, or since the agent has started.
+    is_initial: bool,
     rollback: mpsc::Sender<Rollback>,
     freshness: Freshness,
 }
@@ -71,6 +74,8 @@ struct ChangedFile {
 /// A reload, and the files that need it to run.
 pub(super) struct Reload {
     spec: ReloadSpec,
+    title: String,
+    pid_file: PidFileHistory,
     /// Number of files that have seen a change and were not written yet.
     unwritten: AtomicUsize,
     changed: Mutex<ChangedFiles>,
@@ -109,6 +114,7 @@ impl Reloads {
     /// Returns the reload handle of a file.
     pub(super) fn handle(
         &mut self,
+        path: &Path,
         spec: &ReloadSpec,
         pending: PendingReload,
         freshness: Freshness,
@@ -116,17 +122,29 @@ impl Reloads {
         self.by_spec.retain(|_, reload| reload.demand.borrow().files > 0);
         self.destinations.retain(|_, destination| Arc::strong_count(destination) > 1);
         let known = self.by_spec.get(spec).filter(|reload| reload.add_file());
-        let reload = known.cloned().unwrap_or_else(|| self.start(spec));
+        let reload = known.cloned().unwrap_or_else(|| self.start(path, spec));
         let (rollback, rollbacks) = mpsc::channel(1);
         let destination = self.destinations.entry(pending.without_rollback()).or_default().clone();
         let generation = destination.next_generation();
-        let file = ChangedFile { destination, generation, rollback, freshness };
+        let file = ChangedFile { destination, generation, is_initial: true, rollback, freshness };
         ReloadHandle { reload, pending, last_request: 0, file, rollbacks }
     }
 
-    fn start(&mut self, spec: &ReloadSpec) -> Arc<Reload> {
+    /// A shared command keeps its title when the file in it changes to another command of the same
+    /// program. The two must not overwrite each other's status.
+    fn unused_title(&self, path: &Path, spec: &ReloadSpec) -> String {
+        let mut title = spec.title(path);
+        while spec.name.is_none() && self.by_spec.values().any(|reload| reload.title == title) {
+            title += " (new)";
+        }
+        title
+    }
+
+    fn start(&mut self, path: &Path, spec: &ReloadSpec) -> Arc<Reload> {
         let reload = Arc::new(Reload {
             spec: spec.clone(),
+            title: self.unused_title(path, spec),
+            pid_file: PidFileHistory::begin(&spec.action),
             unwritten: AtomicUsize::new(0),
             changed: Mutex::default(),
             demand: watch::Sender::new(Demand { files: 1, requests: 0 }),
@@ -134,7 +152,7 @@ impl Reloads {
         });
         self.by_spec.insert(spec.clone(), reload.clone());
         let task = ReloadTask {
-            subject: Subject::Reload(&spec.title()).to_string(),
+            subject: Subject::Reload(&reload.title).to_string(),
             schedule: ReloadSchedule::new(spec.min_interval, spec.splay),
             reload: reload.clone(),
             cluster: self.cluster.clone(),
@@ -159,7 +177,8 @@ pub(super) struct ReloadHandle {
 impl ReloadHandle {
     /// Requests a reload after the file has changed. The mark is removed once the reload has
     /// succeeded.
-    pub(super) fn request(&mut self) {
+    pub(super) fn request(&mut self, is_initial: bool) {
+        self.file.is_initial = is_initial;
         self.file.generation = self.file.destination.next_generation();
         self.reload.changed.lock().insert(self.pending.clone(), self.file.clone());
         self.last_request = self.reload.request();
@@ -248,7 +267,7 @@ impl ReloadTask {
     /// Records whether the reload fails. It may make what an app reads, so its recovery counts as a
     /// change.
     fn record_failure(&self, error: Option<&CommandError>) {
-        let name = format!("the reload {}", self.reload.spec.title());
+        let name = format!("the reload {}", self.reload.title);
         self.reload.progress.send_modify(|progress| match error {
             Some(error) => {
                 let outdated = Outdated { reason: error.message(), obstacle: Obstacle::Failure };
@@ -366,26 +385,29 @@ impl ReloadTask {
         for file in changed.values() {
             locks.push(file.destination.running.lock().await);
         }
-        let mut ended = self.act().await;
+        let is_initial = changed.values().all(|file| file.is_initial);
+        let mut ended = self.act(is_initial).await;
         if let Err(error) = &ended
             && spec.rollback
+            // No app has rejected the new text.
+            && !matches!(error, CommandError::NoPidFile { .. })
             && roll_back(changed, handled, &error.message()).await
         {
             tracing::warn!(%error, "reload failed: the old files are back");
-            ended = self.act().await;
+            ended = self.act(is_initial).await;
         }
         let output = ended?;
         let text = match &spec.action {
             ReloadAction::Command(_) => "the last reload succeeded".to_owned(),
             ReloadAction::Signal { .. } => output,
         };
-        tracing::info!(reload = spec.title(), result = text, "reloaded");
+        tracing::info!(reload = self.reload.title.as_str(), result = text, "reloaded");
         self.report(Level::Ok, text);
         Ok(())
     }
 
-    async fn act(&self) -> Result<String, CommandError> {
-        let ended = reload_action::run(&self.reload.spec).await;
+    async fn act(&self, is_initial: bool) -> Result<String, CommandError> {
+        let ended = reload_action::run(&self.reload.spec, &self.reload.pid_file, is_initial).await;
         let output = ended.map_err(|error| self.count_failure(error))?;
         self.file_metrics.reloads.inc();
         Ok(output)

@@ -1,6 +1,7 @@
 //! Runs the action of a reload: a command, or a signal to the process of a pid file.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use rustix::io::Errno;
@@ -11,11 +12,35 @@ use super::command;
 use super::config::{ReloadAction, ReloadSpec};
 use super::error::CommandError;
 
-/// Runs the action. On success, returns a text for the status board.
-pub(super) async fn run(spec: &ReloadSpec) -> Result<String, CommandError> {
+/// Whether a reload's PID file has ever been found. That distinguishes a stopped app from a
+/// mistyped path.
+pub(super) struct PidFileHistory(AtomicBool);
+
+impl PidFileHistory {
+    pub(super) fn begin(action: &ReloadAction) -> PidFileHistory {
+        let exists = matches!(action, ReloadAction::Signal { pid_file, .. } if pid_file.exists());
+        PidFileHistory(AtomicBool::new(exists))
+    }
+}
+
+/// Runs the action. On success, returns a text for the status board. `is_initial` is true for the
+/// first text of the files, which an app may need before it can start.
+pub(super) async fn run(
+    spec: &ReloadSpec,
+    history: &PidFileHistory,
+    is_initial: bool,
+) -> Result<String, CommandError> {
     match &spec.action {
         ReloadAction::Command(argv) => command::run(argv, None, spec.timeout).await,
-        ReloadAction::Signal { signal, pid_file } => send(*signal, pid_file),
+        ReloadAction::Signal { signal, pid_file } => {
+            // `send` reports any other error than a missing file.
+            if pid_file.try_exists().unwrap_or(true) {
+                history.0.store(true, Ordering::Relaxed);
+            } else if !is_initial && !history.0.load(Ordering::Relaxed) {
+                return Err(CommandError::NoPidFile { path: pid_file.clone() });
+            }
+            send(*signal, pid_file)
+        }
     }
 }
 
@@ -49,9 +74,16 @@ fn send(signal: Signal, pid_file: &Path) -> Result<String, CommandError> {
 }
 
 impl ReloadSpec {
-    /// Returns the title of the reload in `status`: its name, its command or its pid file.
-    pub(super) fn title(&self) -> String {
-        self.name.clone().unwrap_or_else(|| self.action.describe())
+    /// Returns the title of the reload in `status`: its name, its pid file, or its program and a
+    /// `file` that uses it. Titles are public, and a command's arguments may be credentials.
+    pub(super) fn title(&self, file: &Path) -> String {
+        match (&self.name, &self.action) {
+            (Some(name), _) => name.clone(),
+            (None, ReloadAction::Command(argv)) => {
+                format!("{} for {}", argv.first().map_or("", String::as_str), file.display())
+            }
+            (None, ReloadAction::Signal { .. }) => self.action.describe(),
+        }
     }
 }
 

@@ -185,6 +185,8 @@ impl Runner {
         let mut overdue =
             self.reload_handle.as_ref().is_some_and(|reload| reload.pending.is_marked());
         let mut pending_write = self.reload_handle.as_ref().map(ReloadHandle::begin_write);
+        // True until the files have been up to date once.
+        let mut is_initial = true;
         loop {
             let mark = watch.mark();
             let state = stop.or(self.state(&topics)).await?;
@@ -206,9 +208,10 @@ impl Runner {
             let mark = (report.topics == topics).then_some(mark);
             self.freshness.record_run(report.to_run(&state, mark), needs_reload);
             if let Some(reload_handle) = self.reload_handle.as_mut().filter(|_| needs_reload) {
-                reload_handle.request();
+                reload_handle.request(is_initial);
                 overdue = false;
             }
+            is_initial &= report.result.outdated().is_some();
             // After the request, so that an agent that is ready has all its reloads pending.
             self.report(&mut last, &report);
             drop(pending_write.take());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use remora_lifecycle::Level;
 
 use super::{World, reload, shell, until};
-use crate::{ReloadSpec, Wait};
+use crate::{Config, ReloadSpec, Wait};
 
 #[tokio::test]
 async fn a_burst_gives_one_more_reload() {
@@ -57,7 +57,7 @@ async fn a_reload_that_failed_runs_again_until_it_succeeds() {
     let world = World::new();
     let mut template = world.template("text", "out");
     let reload = reload_if(&world, "flag");
-    let subject = format!("files/reload/{}", reload.title());
+    let subject = format!("files/reload/{}", reload.title(&template.destination));
     template.reload = Some(reload);
     world.start(vec![template], vec![]);
     world.rendered().await;
@@ -73,7 +73,7 @@ async fn a_pending_reload_survives_a_restart() {
     let mut world = World::new();
     let mut template = world.template("text", "out");
     let reload = reload_if(&world, "flag");
-    let subject = format!("files/reload/{}", reload.title());
+    let subject = format!("files/reload/{}", reload.title(&template.destination));
     template.reload = Some(reload);
     world.start(vec![template.clone()], vec![]);
     world.rendered().await;
@@ -93,7 +93,7 @@ async fn a_reload_that_hangs_is_ended_and_repeated() {
     let (log, flag) = (world.path("log"), world.path("flag"));
     let script = format!("test -e {} || sleep 600; echo >> {}", flag.display(), log.display());
     let hangs = ReloadSpec { timeout: Duration::from_secs(3), ..reload(shell(&script)) };
-    let subject = format!("files/reload/{}", hangs.title());
+    let subject = format!("files/reload/{}", hangs.title(&template.destination));
     template.reload = Some(hangs);
     world.start(vec![template], vec![]);
     until("it is ended", || world.board_at(&subject).0 == Level::Failed).await;
@@ -101,4 +101,44 @@ async fn a_reload_that_hangs_is_ended_and_repeated() {
     assert_eq!(world.read("out"), "text");
     world.write("flag", "");
     until("it succeeds", || world.lines_of("log") >= 1).await;
+}
+
+#[tokio::test]
+async fn only_the_detail_has_the_arguments_of_a_command() {
+    let world = World::new();
+    let command = shell("exit 3 # admin:hunter2");
+    let mut templates = ["checked", "reloaded"].map(|name| world.template("text", name));
+    templates[0].check = Some(command.clone());
+    templates[1].reload = Some(reload(command));
+    let files = world.start(templates.to_vec(), vec![]);
+    let subjects = [
+        format!("files/{}", world.path("checked").display()),
+        format!("files/reload//bin/sh for {}", world.path("reloaded").display()),
+    ];
+    for subject in &subjects {
+        until(subject, || world.board_at(subject).0 == Level::Failed).await;
+        let entry = world.context.status_board.get(subject).unwrap();
+        assert!(entry.text.contains("/bin/sh ended with exit status: 3"), "{}", entry.text);
+        assert!(world.board_at(subject).1.contains("admin:hunter2"), "{subject}");
+    }
+    let board = world.context.status_board.entries();
+    let public = format!("{board:?} {:?}", *files.progress().borrow());
+    assert!(!public.contains("hunter2"), "{public}");
+}
+
+#[tokio::test]
+async fn two_commands_of_one_program_have_separate_entries() {
+    let world = World::new();
+    let mut templates = ["a", "b"].map(|name| world.template("text", name));
+    for template in &mut templates {
+        template.reload = Some(reload(shell("exit 3")));
+    }
+    let mut files = world.start(templates.to_vec(), vec![]);
+    let shared = format!("files/reload//bin/sh for {}", world.path("a").display());
+    until("the shared one fails", || world.board_at(&shared).0 == Level::Failed).await;
+    templates[0].reload = Some(reload(shell("true")));
+    files.update(&Config { templates: templates.into(), ..Config::default() }).await.unwrap();
+    let own = format!("{shared} (new)");
+    until("the new one succeeds", || world.board_at(&own).1 == "the last reload succeeded").await;
+    assert_eq!(world.board_at(&shared).0, Level::Failed);
 }

@@ -14,8 +14,8 @@ use crate::{ReloadAction, ReloadSpec, Slots};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn subject(spec: &ReloadSpec) -> String {
-    format!("files/reload/{}", spec.title())
+fn subject(world: &World, spec: &ReloadSpec) -> String {
+    format!("files/reload/{}", spec.title(&world.path("out")))
 }
 
 #[tokio::test]
@@ -32,7 +32,7 @@ async fn changes_within_the_interval_wait_for_one_reload() {
         until("the file is written at once", || world.read("out") == value).await;
     }
     let waits = (Level::Ok, "a change waits for the next reload".to_owned());
-    until("the reload waits", || world.board_at(&subject(&spec)) == waits).await;
+    until("the reload waits", || world.board_at(&subject(&world, &spec)) == waits).await;
     assert_eq!(world.lines_of("log"), 1);
     // A stop does not wait for the interval, nor lose the reload.
     world.stop().await;
@@ -85,7 +85,7 @@ async fn a_signal_reaches_the_process_of_the_pid_file() {
     template.reload = Some(spec.clone());
     world.start(vec![template], vec![]);
     let not_running = format!("no process to signal: {} does not exist", pid_file.display());
-    until("it says so", || world.board_at(&subject(&spec)).1 == not_running).await;
+    until("it says so", || world.board_at(&subject(&world, &spec)).1 == not_running).await;
     let script = format!(
         "trap 'echo >> {}; exit' USR1; echo $$ > {}; while :; do sleep 0.01; done",
         world.path("log").display(),
@@ -98,7 +98,33 @@ async fn a_signal_reaches_the_process_of_the_pid_file() {
     child.wait().expect("it has ended");
     world.write("pid", "0");
     world.put("k", "2").await;
-    until("a wrong pid is an error", || world.board_at(&subject(&spec)).0 == Level::Failed).await;
-    let said = world.board_at(&subject(&spec)).1;
+    until("a wrong pid is an error", || world.board_at(&subject(&world, &spec)).0 == Level::Failed)
+        .await;
+    let said = world.board_at(&subject(&world, &spec)).1;
     assert!(said.starts_with("reload failed: cannot send SIGUSR1 to the process of "), "{said}");
+}
+
+#[tokio::test]
+async fn a_missing_pid_file_fails_a_change_only_if_it_has_never_existed() {
+    let world = World::new();
+    world.put("k", "0").await;
+    let mut template = world.template("{{ key(\"k\") }}", "out");
+    let action = ReloadAction::Signal { signal: Signal::USR1, pid_file: world.path("pid") };
+    let spec = ReloadSpec { action, rollback: true, ..reload(vec![]) };
+    template.reload = Some(spec.clone());
+    world.start(vec![template], vec![]);
+    let status = || world.board_at(&subject(&world, &spec));
+    until("the app may wait for its first text", || status().1.ends_with("does not exist")).await;
+
+    world.put("k", "1").await;
+    until("a change fails", || status().0 == Level::Failed).await;
+    assert!(status().1.contains("has never found the PID file"), "{:?}", status());
+    assert_eq!(world.read("out"), "1", "nothing is rolled back");
+    world.write("pid", "");
+    until("a retry finds the file", || status().1.ends_with("is empty")).await;
+
+    std::fs::remove_file(world.path("pid")).expect("deleted");
+    world.put("k", "2").await;
+    until("the app counts as stopped", || status().1.ends_with("does not exist")).await;
+    assert_eq!(status().0, Level::Ok);
 }
