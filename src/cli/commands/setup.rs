@@ -61,12 +61,28 @@ fn write_with_mode(dir: &Path, name: &str, contents: &[u8], mode: u32) -> Result
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Returns the commands that install a directory on a host.
+/// Returns the commands that install a directory on a host, and delete the copy with its secrets.
 fn install_commands(dir: &Path, host: &str) -> String {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let target = if host.contains(':') { format!("[{host}]:") } else { format!("{host}:") };
     let copy = shell::command(["scp", "-r", &dir.to_string_lossy(), &target]);
     // The remote shell splits words again.
-    let script = shell::quote(&format!("{name}/install")).into_owned();
-    format!("  {copy} && {}", shell::command(["ssh", "-t", host, "sudo", &script]))
+    let install = shell::command(["sudo", &format!("{name}/{INSTALLER}")]);
+    let script = format!("{install} && rm -r {}", shell::quote(&name));
+    format!("  {copy} && {}", shell::command(["ssh", "-t", host, &script]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_is_deleted_after_a_successful_installation() {
+        assert_eq!(
+            install_commands(Path::new("cluster/s1"), "host"),
+            "  scp -r cluster/s1 host: && ssh -t host 'sudo s1/install && rm -r s1'"
+        );
+        let spaced = install_commands(Path::new("a b"), "host");
+        assert!(spaced.contains(r"&& rm -r '\''a b'\'"), "{spaced}");
+    }
 }
