@@ -17,6 +17,8 @@ use crate::cli::connection::{CONTROL_SOCKET, open_control_socket};
 
 const UNIT: &str = "remora";
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an edge may deny a service: a new join token or policy takes a moment to apply.
+const DENIAL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How the agent gets to use new files.
@@ -104,6 +106,7 @@ impl Agent {
     /// Waits until the installation has succeeded or failed. It is still pending after a timeout.
     pub(super) async fn await_outcome(&self) -> Outcome {
         let started = Instant::now();
+        let mut first_denial = None;
         loop {
             let unready = require_ready(&self.0, false).await.err();
             if !is_running() {
@@ -112,6 +115,12 @@ impl Agent {
             let unready = unready.map(|failure| error_message(&failure.error));
             match readiness::judge(unready, self.status().await.as_ref()) {
                 Outcome::Pending(_) if started.elapsed() < TIMEOUT => sleep(POLL_INTERVAL).await,
+                Outcome::Failed(why) if readiness::denies_service(&why) => {
+                    if first_denial.get_or_insert_with(Instant::now).elapsed() >= DENIAL_TIMEOUT {
+                        return Outcome::Failed(why);
+                    }
+                    sleep(POLL_INTERVAL).await;
+                }
                 outcome => return outcome,
             }
         }

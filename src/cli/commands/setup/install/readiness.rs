@@ -42,6 +42,7 @@ pub(super) fn has_applied_config(status: Option<&AgentStatus>) -> bool {
 pub(super) fn judge(unready: Option<String>, status: Option<&AgentStatus>) -> Outcome {
     match &unready {
         Some(why) if why.contains("of another cluster") => return Outcome::Failed(why.clone()),
+        Some(why) if denies_service(why) => return Outcome::Failed(why.clone()),
         Some(why) if is_bootstrapping(why) => return Outcome::Bootstrapping,
         _ => {}
     }
@@ -70,6 +71,11 @@ pub(super) fn judge(unready: Option<String>, status: Option<&AgentStatus>) -> Ou
         }),
     };
     why.map_or(Outcome::Ready, Outcome::Pending)
+}
+
+/// Recognizes an edge whose config has a service that its rights do not cover.
+pub(super) fn denies_service(reason: &str) -> bool {
+    reason.contains("may not register")
 }
 
 /// Recognizes `met 1 of 3 agents`.
@@ -104,7 +110,10 @@ mod tests {
     fn an_agent_is_ready_only_if_its_files_and_its_token_work() {
         let pending = |why: &str| Pending(why.to_owned());
         let foreign = "the join token is of another cluster";
+        let denied = "registered: this agent may not register the service db";
         for (unready, entry, expected) in [
+            (Some(denied), ["ok", "a", ""], Failed(denied.into())),
+            (Some("registered: not yet"), ["ok", "a", ""], pending("registered: not yet")),
             (None, ["ok", "files//a", "up to date"], Ready),
             (None, ["warning", "dns/staleness", "old"], Ready),
             (None, ["failed", "files/reload//a", "exit\n1"], Failed("/a: exit 1".into())),
