@@ -12,7 +12,11 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use remora_testkit::{Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually, sandbox};
+use remora_testkit::{
+    Agent, AgentSpec, Client, Haproxy, Loopback, Nginx, eventually, paths, run_ok, sandbox,
+};
+
+use crate::run_process::RunProcess;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RELOADS: usize = 10;
@@ -129,6 +133,24 @@ fn await_haproxy_master(pid_file: &Path) {
             && caught.is_some_and(|mask| mask & SIGUSR2_BIT != 0);
         if is_waiting { Ok(()) } else { Err(status) }
     });
+}
+
+#[test]
+fn a_new_file_without_a_mode_has_0644_less_the_umask() {
+    let server = Agent::start(AgentSpec::server("server"));
+    run_ok(&server, "remora kv put conf/a 1");
+    let config = "run: { once: true }\nfiles: [{ prefix: conf/, directory: d }]\n\
+                  templates: [{ contents: a, destination: new }, { contents: a, destination: old }, \
+                  { contents: a, destination: set, mode: '0640' }]";
+    for (umask, new) in [("077", "600"), ("027", "640"), ("022", "644"), ("000", "644")] {
+        let script = format!(
+            "echo b > old; chmod 604 old; umask {umask}; \"$0\" run \"$@\" && stat -c %a new d/a old set > modes"
+        );
+        let mut job =
+            RunProcess::launch(&["sh", "-c", &script, paths::program()], &server, config, &[]);
+        assert_eq!(job.code(), Some(0), "{}", job.read("log"));
+        assert_eq!(job.read("modes"), format!("{new}\n{new}\n604\n640\n"), "{umask}");
+    }
 }
 
 /// How long the instances flap. `tests/it/flap` sets it for a long run.
