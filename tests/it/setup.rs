@@ -311,3 +311,30 @@ fn app_replaces_nothing_that_it_has_not_written() {
     }
     assert!(!run_ok(&server, &as_admin("remora acl policy list")).contains("app-api"));
 }
+
+#[test]
+fn app_lets_no_stranger_read_a_file_with_keys() {
+    let server = secured(AgentSpec::server("server"));
+    let app = "remora app web --template t.j2:/etc/web/a";
+    run_ok(&server, "echo text > t.j2");
+    let (code, error) = fails(&server, &as_admin(&format!("{app} --keys web/")));
+    assert!(code == Some(2) && error.contains("--group") && error.contains("--mode"), "{error}");
+    assert!(!run_ok(&server, &as_admin("remora acl policy list")).contains("app-web"));
+
+    // An edited config is kept, and has no mode.
+    run_ok(&server, &as_admin(&format!("{app}; echo 'meta: {{ a: b }}' >> app-web/remora.yaml")));
+    let with_group = format!("{app} --keys web/ --group www-data");
+    let (_, error) = fails(&server, &as_admin(&format!("{with_group} > /dev/null")));
+    assert!(error.contains("lets every user of the host read /etc/web/a"), "{error}");
+    run_ok(&server, &as_admin(&format!("mv app-web/remora.yaml{{.new,}}; {with_group}")));
+    let config = run_ok(&server, "cat app-web/remora.yaml");
+    assert!(config.contains("group: www-data") && config.contains("0640"), "{config}");
+
+    // The arguments apply to the files that have neither key.
+    let files = "echo '{ service: a, keys: [a/], template: [\"t.j2:/etc/a/a\"] }' > a.yaml; \
+                 echo '{ service: b, group: own, template: [\"t.j2:/etc/b/b\"] }' > b.yaml; \
+                 remora app --file a.yaml --file b.yaml --group common";
+    run_ok(&server, &as_admin(files));
+    let groups = run_ok(&server, "grep -o 'group: .*' app-a+b/remora.yaml");
+    assert_eq!(groups, "group: common\ngroup: own\n");
+}

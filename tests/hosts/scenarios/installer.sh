@@ -22,7 +22,7 @@ done
 fails 'has no file `install`' ssh $host remora install --dir project
 on $host 'runuser -u remora -- test -r /etc/remora/join-token; [ "$(stat -c %a project/remora.yaml)" = 644 ]'
 fails 'has that app' deploy app-web $host --remove web
-echo '{ service: "api:8080/", keys: [api/], template: ["api.j2:/etc/api/api.conf"] }' >api.yaml
+echo '{ service: "api:8080/", keys: [api/], group: api, template: ["api.j2:/etc/api/api.conf"] }' >api.yaml
 echo '{{ key("api/size") }}' >api.j2
 remora kv put api/size large
 remora app --file api.yaml
@@ -54,6 +54,7 @@ deploy app-web $host | grep '^installed; the agent is ready'
 echo '{ service: "web:8080/", keys: [web/] }' >web.yaml
 remora app --file web.yaml --file api.yaml
 deploy app-api+web $host
+on $host '[ "$(stat -c %G:%a /etc/api/api.conf)" = api:640 ]; runuser -u nobody -g api -- grep large /etc/api/api.conf'
 on $host 'grep large /etc/api/api.conf; await remora lookup api; await remora lookup web'
 deploy app-web $host --remove api
 await fails api remora lookup api
@@ -65,7 +66,7 @@ deploy app-web $host
 
 # A reload is not done while a template lacks its key.
 echo '{{ key("web/late") }}' >late.j2
-remora app web:8080/ --keys web/ --template late.j2:/etc/web/late
+remora app web:8080/ --keys web/ --group www-data --template late.j2:/etc/web/late
 fails 'installed, but.*waiting for the key' deploy app-web $host
 remora kv put web/late 1
 await ssh $host grep 1 /etc/web/late
@@ -74,6 +75,50 @@ fails 'previous config is back$' on $host 'for it in app-web/templates/late*; do
 ssh $host grep 1 /etc/web/late
 remora app --file web.yaml
 deploy app-web $host
+
+# A file that everyone could read goes to its app's group, although its text stays the same.
+echo '{{ key("web/color") }}' >color.j2
+share() { remora app web:8080/ --keys web/ --template color.j2:/etc/web/color "$@" && deploy app-web $host; }
+has_access() { [ "$(ssh $host stat -c %G:%a /etc/web/color)" = "$1" ]; }
+fails '--group.*--mode' share
+share --mode 0644
+# Neither a mistyped group nor a failed installation locks the app out.
+fails 'has no group www-dta' share --group www-dta
+ssh $host '! getent group www-dta'
+echo '{{ 1 // 0 }}' >broken.j2
+fails 'previous config is back$' share --group games --template broken.j2:/etc/web/broken
+has_access remora:644
+share --group www-data
+has_access www-data:640
+ssh $host runuser -u www-data -- grep blue /etc/web/color
+fails 'Permission denied' ssh $host runuser -u nobody -- cat /etc/web/color
+share --group root
+has_access www-data:600
+fails 'privileged group sudo' share --group sudo
+on $host '[ "$(id -Gn remora | grep -cwE "root|sudo")" = 0 ]'
+
+# Nothing depends on the installer's umask, and a file under /run returns after a boot.
+remora app web:8080/ --keys web/ --group 1500 --template color.j2:/run/remora/web/a/color
+scp -r app-web $host:
+on $host 'umask 077; app-web/install'
+read_color='setpriv --reuid 1500 --regid 1500 --clear-groups grep blue /run/remora/web/a/color'
+ssh $host "$read_color"
+reboot_host $host
+await ssh $host "$read_color"
+remora app --file web.yaml
+deploy app-web $host
+
+# An edge may not register a service that its policies lack.
+fails 'may not register.*previous config is back$' \
+    on $host 'sed -i "s/^\( *\)\(- \)\?name: web$/\1\2name: db/" app-web/remora.yaml; app-web/install --remove web'
+
+# A failed installation puts the replaced secret back.
+cp -r app-web app-rotated
+remora join-token --policy app-web >app-rotated/join-token
+echo 'templates: [{ contents: "{{ 1 // 0 }}", destination: /etc/web/broken }]' >>app-rotated/remora.yaml
+fails 'previous config is back$' deploy app-rotated $host
+ssh $host cat /etc/remora/join-token | cmp - app-web/join-token
+on $host '[ "$(find /etc/remora* -name "join-token*")" = /etc/remora/join-token ]'
 
 # Rights are withdrawn only with --yes.
 fails '- key_prefix "web/"' remora app web:8080/

@@ -40,12 +40,15 @@ has_data
 # An upgrade restarts the agent with the new file, and keeps config and data.
 before=$(unit InvocationID)
 on $host 'echo "# edited" >>/etc/remora/remora.yaml
+    for file in join-token api-ca.key.~1~ other; do install -g remora -m 0640 /dev/null /etc/remora/$file; done
     dpkg-deb --raw-extract remora_*.deb next
     sed -i "/^Version:/s/$/+1/" next/DEBIAN/control
     dpkg-deb -Znone --build next
     apt install -y ./next.deb'
 [ "$(unit InvocationID)" != "$before" ]
 [ "$(on $host "readlink /proc/$(unit MainPID)/exe")" = /usr/bin/remora ]
+# It takes the secrets of earlier installers from the agent's group.
+on $host 'cd /etc/remora; [ "$(stat -c %U:%a join-token api-ca.key.~1~ other | xargs)" = "remora:400 remora:400 root:640" ]'
 has_data
 
 # A removal stops the agent, and a later installation finds config and data.

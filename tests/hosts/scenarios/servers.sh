@@ -32,7 +32,7 @@ cleared() {
 
 echo '{{ 6 // (key("web/divisor") | int) }}' >n.j2
 remora kv put web/divisor 1
-remora app web:8080/ --keys web/ --template 'n.j2:/etc/web/n:grep -qv 3 /etc/web/n'
+remora app web:8080/ --keys web/ --group www-data --template 'n.j2:/etc/web/n:grep -qv 3 /etc/web/n'
 deploy app-web $edge
 remora kv put web/divisor 0
 shown 'file /etc/web/n.*on web1:'
@@ -70,7 +70,10 @@ deploy app-web $edge
 cleared
 openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 | ssh s3.example 'cat >s3.example/api-ca.key; s3.example/install'
 await reports s1.example '`http.tls.ca_key` must be equal.* on s3'
+# No replaced secret stays, nor one that an earlier installer has kept. Configs keep their copies.
+on s3.example 'install -g remora -m 0640 /etc/remora/management-token{,.~1~}'
 deploy cluster/s3.example s3.example
+on s3.example '[ -z "$(find /etc/remora* -name "*~" ! -name "remora.yaml.*")" ]; ls /etc/remora/remora.yaml.~1~'
 cleared
 
 for level in err:ERROR warning:WARN info:INFO; do
@@ -84,6 +87,13 @@ copy_backup_key() { ssh s1.example install -D -g remora -m 0640 /dev/stdin /etc/
 copy_backup_key
 sed -i '/^cluster:/a\  backup_key_file: /etc/remora/backup.key' cluster/s1.example/remora.yaml
 deploy cluster/s1.example s1.example
+# A member of the agent's group uses the control socket, and reads no secret.
+as_member() { ssh s1.example runuser -u nobody -g remora -- "$@"; }
+as_member remora kv get web/color
+for secret in join-token management-token api-ca.key backup.key; do
+    fails 'Permission denied' as_member cat /etc/remora/$secret
+    ssh s1.example runuser -u remora -- test -r /etc/remora/$secret
+done
 fails 'runs a server' deploy app-web s1.example
 
 # Removed agents stay out after a restart. The server exits, so systemd restarts it.

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 
 use remora_admin_api::JoinTokenRequest;
 use remora_client::{Client, ObjectKind};
@@ -33,8 +33,8 @@ const DESCRIPTION: &str = "Managed by `remora app`";
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     app: Description,
-    /// YAML file with the keys service, upstream, lookup, keys and template, in place of those
-    /// arguments. Repeat it for apps that share their hosts
+    /// YAML file with the keys service, upstream, lookup, keys, template, group and mode, in place of
+    /// those arguments. Repeat it for apps that share their hosts
     #[arg(long, short, conflicts_with_all = ["service", "upstream", "lookup", "keys", "template"])]
     file: Vec<PathBuf>,
     /// Show how the rights would change, and change nothing
@@ -115,8 +115,9 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         write(&dir.join(TEMPLATES), file, contents)?;
     }
     write(&dir, CLUSTER_ID, format!("{}\n", status.cluster_id))?;
-    write(&dir, DIRECTORIES, String::from_iter(plan.directories))?;
+    write(&dir, DIRECTORIES, plan.directories.iter().cloned().collect::<String>())?;
     write_config(&dir, &config)?;
+    check_edited_config(&dir, &plan)?;
     output::print(&format!(
         "wrote {}. Install it on each host of the app:\n{}",
         dir.display(),
@@ -131,10 +132,11 @@ fn read_plan(args: &Args) -> anyhow::Result<Plan> {
         plan.add(&args.app, Path::new(""))?;
     }
     for file in &args.file {
-        let app = remora_config::parse_as(file, &super::read(file)?)?;
-        plan.add(&app, file.parent().unwrap_or(file))
+        let app: Description = remora_config::parse_as(file, &super::read(file)?)?;
+        plan.add(&app.with_access_of(&args.app), file.parent().unwrap_or(file))
             .with_context(|| file.display().to_string())?;
     }
+    plan.check_access()?;
     Ok(plan)
 }
 
@@ -240,6 +242,22 @@ fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
         note!(
             "remora: warning: {0} was edited and is unchanged: merge {0}.new into it",
             path.display()
+        );
+    }
+    Ok(())
+}
+
+/// An edited config is kept, so it may lack the group and mode of the new one.
+fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
+    let path = dir.join(CONFIG);
+    // The installer refuses an invalid config.
+    let Ok(config) = remora_config::parse(&path, &super::read(&path)?) else { return Ok(()) };
+    if let Some(file) = plan.find_exposed(&config.templates) {
+        bail!(
+            "{} was edited, and lets every user of the host read {}: add the `group` and `mode` of \
+             --group or --mode to that template",
+            path.display(),
+            file.display()
         );
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use remora_config::{Advertise, Flags, Service, TemplateSection, UpstreamSection};
@@ -42,6 +42,41 @@ pub(super) struct Description {
     /// after a change; may be repeated
     #[arg(long, value_name = "SOURCE:FILE")]
     template: Vec<String>,
+    /// Group of the app's user on its hosts, as a name or number. Only this group and the agent can
+    /// read the rendered files. Templates need this or --mode if the host may read keys
+    #[arg(long)]
+    group: Option<String>,
+    /// Mode of the rendered files; 0644 lets every user of the host read them [default: 0640 with
+    /// --group, and 0600 with --group root]
+    #[arg(long)]
+    mode: Option<String>,
+}
+
+impl Description {
+    /// Takes the group and mode of the arguments, unless the app's file has either.
+    pub fn with_access_of(mut self, arguments: &Description) -> Description {
+        if self.group.is_none() && self.mode.is_none() {
+            self.group.clone_from(&arguments.group);
+            self.mode.clone_from(&arguments.mode);
+        }
+        self
+    }
+
+    /// Returns the group and the mode of the rendered files.
+    fn access(&self) -> Result<(Option<&str>, Option<&str>)> {
+        let mode = self.mode.as_deref();
+        let Some(group) = self.group.as_deref() else { return Ok((None, mode)) };
+        ensure!(
+            group.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
+                && group.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)),
+            "--group {group:?}: expected the name or number of one group"
+        );
+        // Root reads every file, and the agent must not join its group.
+        if group == "root" || group.parse::<u32>() == Ok(0) {
+            return Ok((None, mode.or(Some("0600"))));
+        }
+        Ok((Some(group), mode.or(Some("0640"))))
+    }
 }
 
 #[derive(Default)]
@@ -56,6 +91,8 @@ pub(super) struct Plan {
     entries: BTreeMap<&'static str, Vec<Value>>,
     /// The templates with their sources on this machine.
     templates: Vec<TemplateSection>,
+    /// True if any app may read keys. The edge renders every template with the rights of all apps.
+    reads_keys: bool,
     app_ports: BTreeSet<i32>,
     /// Each with the argument that specifies it.
     upstream_ports: BTreeMap<i32, String>,
@@ -100,15 +137,22 @@ impl Plan {
                 "--upstream {text}: the app has this local port"
             );
         }
+        let (group, mode) = app.access()?;
         for text in &app.template {
-            self.add_template(text, base)?;
+            let mut entry = template_json("--template", text)?;
+            if let Some(fields) = entry.as_object_mut() {
+                fields.insert("group".to_owned(), json!(group));
+                fields.insert("mode".to_owned(), json!(mode));
+                fields.retain(|_, value| !value.is_null());
+            }
+            self.add_template(text, entry, base)?;
         }
+        self.reads_keys |= !app.keys.is_empty();
         self.rules.insert(name.clone(), rules(&name, &called, &app.keys)?);
         Ok(())
     }
 
-    fn add_template(&mut self, text: &str, base: &Path) -> Result<()> {
-        let mut entry = template_json("--template", text)?;
+    fn add_template(&mut self, text: &str, mut entry: Value, base: &Path) -> Result<()> {
         let mut template: TemplateSection = parse_section("--template", &entry)?;
         template.source = template.source.map(|source| base.join(source));
         let directory = template.destination.parent().filter(|parent| parent.is_absolute());
@@ -134,12 +178,32 @@ impl Plan {
             .to_owned();
         if let Some(fields) = entry.as_object_mut() {
             fields.insert("source".to_owned(), format!("/etc/remora/templates/{name}").into());
-            fields.retain(|_, value| !value.is_null());
         }
         let known = self.sources.entry(name).or_insert_with(|| contents.clone());
         ensure!(*known == contents, "--template {text}: another template has this file name");
         self.entries.entry("templates").or_default().push(entry);
         Ok(())
+    }
+
+    /// Fails if every user of the host could read a file that may have the values of keys.
+    pub fn check_access(&self) -> Result<()> {
+        if let Some(file) = self.find_exposed(&self.templates) {
+            bail!(
+                "{} may hold the values of keys: specify who can read it. Add --group GROUP for the \
+                 app's group, or --mode 0644 for every user of the host. In an app's file, the keys \
+                 are `group` and `mode`",
+                file.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns a file of this plan that may hold the values of keys, and has no mode in `templates`.
+    pub fn find_exposed<'a>(&self, templates: &'a [TemplateSection]) -> Option<&'a Path> {
+        let exposed =
+            templates.iter().filter(|template| self.reads_keys && template.mode.is_none());
+        let mut files = exposed.map(|template| template.destination.as_path());
+        files.find(|file| self.templates.iter().any(|own| own.destination.as_path() == *file))
     }
 
     /// Checks the config as an agent does, except for what depends on its host.
@@ -206,6 +270,56 @@ mod tests {
     use remora_access::{Resource, parse_rules};
 
     use super::*;
+
+    /// Returns the group and mode of each template in the config, or the error.
+    fn access_of(apps: &[&str]) -> Result<String> {
+        let dir = tempfile::tempdir()?;
+        fs::write(dir.path().join("t"), "text")?;
+        let mut plan = Plan::default();
+        for app in apps {
+            let app: Description = remora_config::parse_as(Path::new("app.yaml"), app)?;
+            plan.add(&app, dir.path())?;
+        }
+        plan.check_access()?;
+        let config = remora_config::parse(Path::new("c"), &plan.config("dc1", &[], "join")?)?;
+        let mut access = Vec::new();
+        for template in config.templates {
+            let mode = template.mode.map(|mode| format!("{:o}", mode.0));
+            let group = template.group.map(|group| format!("{:?}", group.0));
+            access.push(format!("{}/{}", group.unwrap_or_default(), mode.unwrap_or_default()));
+        }
+        Ok(access.join(" "))
+    }
+
+    #[test]
+    fn a_template_needs_a_group_or_mode_only_if_its_host_reads_keys() {
+        for (settings, expected) in [
+            ("lookup: [db]", Some("/")),
+            ("keys: [a/]", None),
+            ("keys: [a/], group: www-data", Some(r#"Name("www-data")/640"#)),
+            ("keys: [a/], group: 33, mode: 0440", Some("Id(33)/440")),
+            ("keys: [a/], mode: '0644'", Some("/644")),
+            ("keys: [a/], group: root", Some("/600")),
+            ("keys: [a/], group: 0", Some("/600")),
+            ("keys: [a/], group: 'a,sudo'", None),
+            ("keys: [a/], mode: rw", None),
+        ] {
+            let app = format!("{{ service: web, template: ['t:/etc/web/a'], {settings} }}");
+            assert_eq!(access_of(&[&app]).ok().as_deref(), expected, "{settings}");
+        }
+
+        let reader = "{ service: api, keys: [a/] }";
+        assert_eq!(access_of(&[reader]).unwrap(), "");
+        let error = access_of(&["{ service: web, template: ['t:/etc/web/a'] }", reader]);
+        let error = error.unwrap_err().to_string();
+        assert!(error.contains("--group") && error.contains("--mode"), "{error}");
+        let apps = [
+            "{ service: web, template: ['t:/etc/web/a'], group: 1 }",
+            "{ service: db, template: ['t:/etc/db/a'], group: 2 }",
+            reader,
+        ];
+        assert_eq!(access_of(&apps).unwrap(), "Id(1)/640 Id(2)/640");
+    }
 
     #[test]
     fn a_prefix_grants_one_folder_and_stays_text() {

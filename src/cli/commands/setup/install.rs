@@ -7,9 +7,11 @@ mod agent;
 mod checks;
 mod config;
 mod files;
+mod groups;
 mod polkit;
 mod readiness;
 mod restore;
+mod secrets;
 mod system;
 
 use std::path::{self, PathBuf};
@@ -65,6 +67,8 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     entered.with_context(|| format!("--dir: cannot open {}", args.dir.display()))?;
     let (config, installed) = (HostConfig::of_directory(), HostConfig::installed());
     checks::check_all(args, &config, &installed)?;
+    // A directory may be writable only by the app's group.
+    groups::arrange(&config, &installed)?;
     files::create_directories()?;
     if let Some(backup) = &backup {
         restore::run(backup, &config).await?;
@@ -80,6 +84,9 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
 async fn install(config: &HostConfig, installed: &HostConfig) -> Result {
     let agent = Agent::connect()?;
     let was_running = agent::is_running();
+    // Before the copy for a rollback, which would bring the replaced secrets back.
+    secrets::protect()?;
+    Previous::discard_unused()?;
     let mut previous = Previous::find();
     if was_running && previous.is_none() && files::any_differs()? {
         previous = Some(Previous::save(config, installed)?);

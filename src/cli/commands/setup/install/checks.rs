@@ -12,7 +12,7 @@ use remora_lifecycle::disk::RealDisk;
 
 use super::super::{CLUSTER_ID, CONFIG, INSTALLER, TEMPLATES, read};
 use super::config::HostConfig;
-use super::{Args, DATA, ETC, SECRETS, agent, files, polkit, system};
+use super::{Args, DATA, ETC, SECRETS, agent, files, groups, polkit, system};
 use crate::cli::commands::check_config;
 
 pub(super) fn check_all(args: &Args, config: &HostConfig, installed: &HostConfig) -> Result<()> {
@@ -34,7 +34,7 @@ pub(super) fn check_all(args: &Args, config: &HostConfig, installed: &HostConfig
     if !args.force && has_data() {
         check_identity(config, installed)?;
     }
-    Ok(())
+    groups::check(config)
 }
 
 /// The installer makes the directory private, and advises deleting it. That suits no other directory

@@ -3,7 +3,7 @@
 //! The installed config may be invalid, or of another release, and must be replaceable nevertheless.
 //! So this reads single values of the YAML, and validates nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -77,6 +77,17 @@ impl HostConfig {
         paths.map(PathBuf::from).filter(|path| path.is_absolute()).collect()
     }
 
+    /// Returns the groups of rendered files, as names or numbers, each with its destinations.
+    pub(super) fn groups(&self) -> BTreeMap<String, Vec<PathBuf>> {
+        let mut groups = BTreeMap::<String, Vec<PathBuf>>::new();
+        for entry in items(&self.0["templates"]).chain(items(&self.0["files"])) {
+            let Some(group) = text(&entry["group"]) else { continue };
+            let paths = ["destination", "directory", "file"].map(|key| entry[key].as_str());
+            groups.entry(group).or_default().extend(paths.into_iter().flatten().map(PathBuf::from));
+        }
+        groups
+    }
+
     /// Returns the arguments of each reload command.
     pub(super) fn reload_commands(&self) -> Vec<Vec<&str>> {
         let files = items(&self.0["templates"]).chain(items(&self.0["files"]));
@@ -90,6 +101,15 @@ impl HostConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn groups_are_found_by_name_and_by_number() {
+        let config = HostConfig::parse(
+            "templates: [{ destination: /a, group: web }, { destination: /b }]\n\
+             files: [{ directory: /c, group: 33 }, { file: /d, group: web }]",
+        );
+        assert_eq!(format!("{:?}", config.groups()), r#"{"33": ["/c"], "web": ["/a", "/d"]}"#);
+    }
 
     #[test]
     fn apps_are_found_in_every_spelling_of_yaml() {

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
 use super::super::{CONFIG, DIRECTORIES, TEMPLATES, read};
 use super::config::HostConfig;
-use super::{ETC, SECRETS, USER, system};
+use super::{ETC, SECRETS, USER, secrets, system};
 
-/// Exists from the change of a secret until the restart, because a reload reads no secrets.
+/// Exists from a change of a secret or of the agent's groups until the restart. A reload applies neither.
 const RESTART_MARK: &str = "/etc/remora/.restart";
 /// The copy that a rollback returns to. It outlasts an interrupted run, whose files may be broken.
 const PREVIOUS: &str = "/etc/remora.previous";
@@ -22,6 +22,8 @@ const SCRATCH: &str = "/etc/remora.previous.partial";
 const NEW_DESTINATIONS: &str = ".new-destinations";
 /// In the copy: the files that new templates replace.
 const REPLACED: &str = ".replaced.tar";
+/// In the copy: a line `GROUP:MODE:PATH` for each destination that existed.
+const ACCESS: &str = ".access";
 
 /// Returns the files to install. The config is last, so that it never refers to a missing file.
 fn sources() -> Result<Vec<PathBuf>> {
@@ -50,6 +52,10 @@ pub(super) fn any_differs() -> Result<bool> {
 
 pub(super) fn needs_restart() -> bool {
     Path::new(RESTART_MARK).exists()
+}
+
+pub(super) fn require_restart() -> Result<()> {
+    system::run("install", ["-D", "/dev/null", RESTART_MARK])
 }
 
 pub(super) fn record_restart() -> Result<()> {
@@ -82,17 +88,28 @@ pub(super) fn create_directories() -> Result<()> {
 
 pub(super) fn copy() -> Result<()> {
     if SECRETS.iter().map(Path::new).any(|secret| secret.exists() && !is_installed(secret)) {
-        system::run("install", ["-D", "/dev/null", RESTART_MARK])?;
+        require_restart()?;
     }
     for file in sources()? {
-        let options = ["-D", "--compare", "--backup=numbered", "-g", USER, "-m", "0640", "--"];
+        let mut install = system::command("install", ["-D", "--compare", "-g", USER]);
+        if SECRETS.iter().any(|secret| Path::new(secret) == file.as_path()) {
+            install.args(["-o", USER, "-m", secrets::MODE]);
+        } else {
+            install.args(["--backup=numbered", "-m", "0640"]);
+        }
         let target = Path::new(ETC).join(&file);
-        system::check(system::command("install", options).args([&file, &target]))?;
+        system::check(install.arg("--").args([&file, &target]))?;
         // The secrets must survive a power loss once the agent has used them.
         let synced = target.ancestors().try_for_each(|path| File::open(path)?.sync_all());
         synced.with_context(|| format!("cannot write {}", target.display()))?;
     }
     Ok(())
+}
+
+/// Returns a file's line for `ACCESS`.
+fn describe_access(file: &Path) -> Option<String> {
+    let metadata = file.metadata().ok()?;
+    Some(format!("{}:{:o}:{}", metadata.gid(), metadata.mode() & 0o7777, file.display()))
 }
 
 /// A copy of the files with which the agent was running.
@@ -108,10 +125,13 @@ impl Previous {
         let copy = Path::new(SCRATCH);
         remove(copy)?;
         system::run("cp", ["-aT", ETC, SCRATCH])?;
-        let (existing, new): (BTreeSet<_>, _) =
+        let (existing, new): (BTreeSet<PathBuf>, _) =
             config.destinations().into_iter().partition(|file| file.exists());
         let new: String = new.iter().map(|file| format!("{}\n", file.display())).collect();
         fs::write(copy.join(NEW_DESTINATIONS), new).context(SCRATCH)?;
+        let access: Vec<String> =
+            existing.iter().filter_map(|file| describe_access(file)).collect();
+        fs::write(copy.join(ACCESS), access.join("\n")).context(SCRATCH)?;
 
         // A template that stays renders its file again after a rollback. A new one does not.
         let replaced = &existing - &installed.destinations();
@@ -148,7 +168,7 @@ impl Previous {
         }
         remove(Path::new(RESTART_MARK))?;
         system::check(system::command("cp", ["-aT"]).args([self.0, etc]))?;
-        [NEW_DESTINATIONS, REPLACED].iter().try_for_each(|name| remove(&etc.join(name)))?;
+        [NEW_DESTINATIONS, REPLACED, ACCESS].iter().try_for_each(|name| remove(&etc.join(name)))?;
         self.revert_destinations();
         Ok(())
     }
@@ -160,6 +180,21 @@ impl Previous {
         let _: io::Result<_> = File::open(self.0.join(REPLACED)).and_then(extract);
         let new = read(&self.0.join(NEW_DESTINATIONS)).unwrap_or_default();
         let _ = system::as_agent(["rm", "-f", "--"]).args(new.lines()).status();
+        // A config without a group or mode would keep those of the failed one.
+        for line in read(&self.0.join(ACCESS)).unwrap_or_default().lines() {
+            let fields: Vec<&str> = line.splitn(3, ':').collect();
+            if let [group, mode, file] = fields[..]
+                && describe_access(Path::new(file)).is_some_and(|current| current != line)
+            {
+                let _ = system::as_agent(["chgrp", "--", group, file]).status();
+                let _ = system::as_agent(["chmod", "--", mode, file]).status();
+            }
+        }
+    }
+
+    /// Deletes the copy that an interrupted run has left with replaced secrets.
+    pub(super) fn discard_unused() -> Result<()> {
+        remove(Path::new(SCRATCH))
     }
 
     pub(super) fn discard() -> Result<()> {
