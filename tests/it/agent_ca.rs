@@ -302,7 +302,8 @@ fn a_backup_from_before_a_rotation_is_reported_until_the_next() {
 fn a_rotation_is_refused_while_a_removed_server_could_return() {
     let cluster = remora_testkit::Cluster::of(3);
     let leader = cluster.leader();
-    let (server, removed) = (&cluster.servers[leader], &cluster.servers[(leader + 1) % 3].spec.name);
+    let (server, removed) =
+        (&cluster.servers[leader], &cluster.servers[(leader + 1) % 3].spec.name);
     run_ok(server, &format!("remora servers remove {removed}"));
     let id = remora_testkit::tokens().server.id();
     assert_refused(server, "rotate", &format!("remora join-token retire {id}"));

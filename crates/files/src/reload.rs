@@ -308,10 +308,9 @@ impl ReloadTask {
             let changed = std::mem::take(&mut *self.reload.changed.lock());
             changed.values().for_each(|file| file.freshness.begin_reload());
             self.schedule.began(Instant::now());
-            let attempt = self.attempt(&changed, handled);
             let ended = match slot {
-                Ok(Some(slot)) => slot.during(attempt).await,
-                Ok(None) => attempt.await,
+                Ok(Some(slot)) => slot.during(self.attempt(&changed, handled)).await,
+                Ok(None) => self.attempt(&changed, handled).await,
                 Err(denial) => Err(self.count_failure(CommandError::NoSlot(denial.to_string()))),
             };
             self.record_failure(ended.as_ref().err());

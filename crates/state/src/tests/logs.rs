@@ -108,7 +108,8 @@ fn lock_command() -> impl Strategy<Value = Command> {
             Command::Kv(KvCommand::ReleaseAcquisition { key, value, flags, session, acquisition })
         },
     );
-    let enter = lease().prop_map(|lease| SlotCommand::Enter { lock: "remora/reload/a".into(), lease });
+    let enter =
+        lease().prop_map(|lease| SlotCommand::Enter { lock: "remora/reload/a".into(), lease });
     let slot = (agent(), prop_oneof![enter, lease().prop_map(SlotCommand::Leave)])
         .prop_map(|(agent, command)| Command::Slot(agent, command));
     prop_oneof![expire, release, slot]
