@@ -231,8 +231,39 @@ fn a_token_that_is_revoked_after_an_interrupted_import_does_not_return() {
     let exist = || paths.each_ref().map(|path| setup.remora.get(path).unwrap().status == 200);
     let refusal = setup.import(TOKEN, &["--only-acls"]).finish().unwrap_err();
     assert!(refusal.contains("revoked") && exist() == [false, false], "{refusal}");
-    setup.import(TOKEN, &["--only-acls", "--force"]).finish().unwrap();
-    assert_eq!(exist(), [false, true]);
+    let report = setup.import(TOKEN, &["--only-acls", "--force"]).finish().unwrap_err();
+    assert!(report.contains("revoked") && exist() == [false, false], "{report}");
+}
+
+#[test]
+#[ignore = "needs Consul"]
+fn the_advised_repair_copies_changes_and_revives_no_token() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let create = || {
+        let token = put(consul, "/v1/acl/token", json!({ "Description": "original" }));
+        format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap())
+    };
+    let (revoked, changed) = (create(), create());
+    setup.import(TOKEN, &["--only-acls"]).finish().unwrap();
+    assert_eq!(remora.delete(&revoked).unwrap().status, 200);
+    put(remora, &changed, json!({ "Description": "changed" }));
+    let new = create();
+
+    let repair = ["--only-acls", "--force", "--prune"];
+    // Without the importer's record, only the servers know of the revocation.
+    for more in [&[][..], &["--state", "lost"][..]] {
+        let flags = [&repair[..], more].concat();
+        let report = setup.import(TOKEN, &flags).finish().unwrap_err();
+        assert!(report.contains("revoked in Remora"), "{report}");
+        assert_ne!(remora.get(&revoked).unwrap().status, 200);
+    }
+    for path in [&changed, &new] {
+        assert_eq!(remora.get(path).unwrap().json()["Description"], "original");
+    }
+    assert_eq!(consul.delete(&revoked).unwrap().status, 200);
+    setup.import(TOKEN, &repair).finish().unwrap();
 }
 
 #[test]

@@ -35,7 +35,7 @@ const CONCURRENCY: usize = 16;
 const CHANGED: &str = "it is new or changed in Consul, changed in Remora, or depends on a rejected \
                        item: run `remora import consul --only-acls --force --prune`";
 const REVOKED: &str = "it was revoked in Remora, or a restore has removed it: delete it in Consul \
-                       too, because an import with --force would make it valid again";
+                       too, or create it again in Remora. No import makes it valid again";
 const GONE: &str = "it came from Consul, where it is deleted or can no longer be copied: run \
                     `remora import consul --only-acls --force --prune` with a token that does not \
                     depend on it";

@@ -12,7 +12,7 @@ use super::super::target::{Obstacles, Target};
 use super::read::Side;
 use super::select::{Reason, Selection};
 use super::{
-    CHANGED, GONE, LINKED, Scope, extra, gains, names, read_both, report_omissions, rights,
+    CHANGED, GONE, LINKED, REVOKED, Scope, extra, gains, names, read_both, report_omissions, rights,
 };
 use crate::consul::Options;
 use crate::report::Report;
@@ -56,8 +56,6 @@ pub(in crate::consul) struct Plan {
     /// What came from Consul and is gone there.
     pub(super) deletions: Vec<Item>,
     pub(super) enables_key_list_policy: bool,
-    /// With `--force`, Remora's index. Tokens that were revoked until then return, except logins.
-    pub(super) forced_at: Option<u64>,
 }
 
 impl Plan {
@@ -113,9 +111,11 @@ pub(in crate::consul) async fn plan(
     if !origins.has_items() && !extra::shows_earlier_import(&items, &selection.copied) {
         origins.start = index;
     }
-    let forced_at = (mode.forces() && !mode.follows()).then_some(index);
+    if mode.is_dry_run() {
+        planner.report_revoked(origins, report);
+    }
     let (writes, unchanged) = planner.plan_writes(origins, obstacles);
-    let mut plan = Plan { writes, deletions, enables_key_list_policy, forced_at };
+    let mut plan = Plan { writes, deletions, enables_key_list_policy };
     planner.prevent_gains(&mut plan, origins, obstacles);
     for &kind in &scope.kinds {
         let plural = kind.words().1;
@@ -228,7 +228,19 @@ impl Planner<'_> {
             if gains::narrows(item, &self.present, self.items, copied, allows) {
                 origins.set_outdated(item);
             } else if self.mode.follows() {
-                self.note(&format!("Remora was restored, and {} differs: {CHANGED}", item.label()));
+                let cause = if origins.is_revoked(item, &self.present) { REVOKED } else { CHANGED };
+                self.note(&format!("Remora was restored, and {} differs: {cause}", item.label()));
+            }
+        }
+    }
+
+    /// Reports the revoked tokens that the comparison after an import would find.
+    fn report_revoked(&self, origins: &Origins, report: &mut Report) {
+        for item in &self.selection.copied {
+            if origins.is_revoked(item, &self.present)
+                && !origins.is_logged_out(item, &self.present)
+            {
+                report.differ(item.label(), REVOKED);
             }
         }
     }
@@ -241,7 +253,8 @@ impl Planner<'_> {
     ) -> (Vec<(Item, Action)>, Vec<Kind>) {
         let (mut writes, mut unchanged) = (Vec::new(), Vec::new());
         for item in &self.selection.copied {
-            if origins.is_logged_out(item, &self.present)
+            // Also with `--force`, which is the remedy for every other difference.
+            if origins.is_revoked(item, &self.present)
                 || self.mode.follows() && !self.may_follow(item, origins, obstacles)
             {
                 continue;
@@ -266,11 +279,6 @@ impl Planner<'_> {
                     obstacles.refusals.push(why);
                 }
                 Action::Update(_) | Action::Replace(_) => obstacles.conflicts.push(item.label()),
-                Action::Create if origins.is_revoked(item, &self.present) => {
-                    obstacles
-                        .conflicts
-                        .push(format!("{}, which may be revoked there", item.label()));
-                }
                 Action::Create => origins.set_pending(item),
                 Action::Fill => {}
             }
@@ -279,11 +287,10 @@ impl Planner<'_> {
         (writes, unchanged)
     }
 
-    /// Returns whether a follower may write an item. What was revoked or narrowed in Remora must not
-    /// come back.
+    /// Returns whether a follower may write an item. What was narrowed in Remora must not come back.
     fn may_follow(&self, item: &Item, origins: &Origins, obstacles: &mut Obstacles) -> bool {
         let old = self.present.find(item);
-        if origins.is_current(item) || origins.is_revoked(item, &self.present) {
+        if origins.is_current(item) {
             return false;
         }
         if !origins.has(item) && old.is_some_and(|old| !origins.has(old)) && !self.is_equal(item) {

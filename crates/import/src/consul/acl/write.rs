@@ -90,10 +90,8 @@ async fn write_all<'a>(
     let writes: Vec<_> = plan.writes.iter().filter(|(item, _)| item.kind == kind).collect();
     let mut rejected = Vec::new();
     for batch in writes.chunks(CONCURRENCY) {
-        let replies = join_all(batch.iter().map(|(item, action)| {
-            let forced_at = plan.forced_at.filter(|_| item.text("AuthMethod").is_empty());
-            write(target, item, action, forced_at.unwrap_or(origins.start))
-        }));
+        let replies =
+            join_all(batch.iter().map(|(item, action)| write(target, item, action, origins.start)));
         for ((item, _), reply) in batch.iter().zip(replies.await) {
             match reply {
                 Err(error) if is_outcome_unknown(&error) => return Err(error.into()),
