@@ -25,6 +25,26 @@ fn value(agent: &Agent, key: &str) -> Option<String> {
 }
 
 #[test]
+fn a_server_whose_clock_is_behind_the_backup_restores_only_keys() {
+    let server = Agent::start(AgentSpec::server("server"));
+    run_ok(&server, "set -e; remora kv put a old; remora snapshot save b.snap");
+    run_ok(&server, "set -e; remora kv put a new; touch -d '1 hour' b.snap");
+    for flags in ["", "--dry-run"] {
+        let (code, error) = fails(&server, &format!("remora snapshot restore b.snap {flags}"));
+        assert_eq!(code, Some(1), "{error}");
+        assert_has(&error, &["nothing was restored", "clock is behind", "`touch`"]);
+        assert_eq!(value(&server, "a").as_deref(), Some("new"));
+    }
+    for restore in [
+        "remora snapshot restore b.snap --keys-only",
+        "touch b.snap; remora snapshot restore b.snap",
+    ] {
+        run_ok(&server, &format!("set -e; remora kv put a new; {restore}"));
+        assert_eq!(value(&server, "a").as_deref(), Some("old"), "{restore}");
+    }
+}
+
+#[test]
 fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
     const OLD: &str = "00000000-0000-4000-8000-00000000000a";
     const NEW: &str = "00000000-0000-4000-8000-00000000000b";

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 pub struct RestoreSummary {
     /// The revision of the keys with which the backup was compared.
     pub revision: i64,
+    /// The server's Unix time in seconds, from which the restore derives its revision. None for a
+    /// restore of keys alone, and from an older release.
+    pub server_time_s: Option<u64>,
     /// One entry for each kind of data that differs.
     pub changes: Vec<DataChanges>,
     /// What differs from the backup, and is not restored.

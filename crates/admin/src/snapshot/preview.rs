@@ -36,6 +36,7 @@ pub async fn show(
     Query(params): Query<Params>,
     body: Body,
 ) -> Result<Response> {
+    let is_full_restore = params.prefix.is_none();
     let permit = admit(&parts, limiter)?;
     let reads = key_reads(&parts, &scheduler).await?;
     let is_set = |value: &Option<String>| matches!(value.as_deref(), Some("" | "true"));
@@ -53,7 +54,9 @@ pub async fn show(
         }
         summarize(&transition, params.prefix.as_deref(), &reads)
     });
-    Ok(json(&summary.await?))
+    let mut summary = summary.await?;
+    summary.server_time_s = is_full_restore.then(|| parts.cluster.unix_time().as_secs());
+    Ok(json(&summary))
 }
 
 /// With a prefix, summarizes the restore of only those keys. `reads` has the keys of each agent's files.
@@ -78,6 +81,7 @@ pub(super) fn summarize(
     let keys = differences::keys(transition, prefix);
     let mut summary = RestoreSummary {
         revision: before.revision(),
+        server_time_s: None,
         changes: vec![differences::count_keys(&keys)],
         kept: Vec::from_iter(differences::kept_keys(transition, prefix, &keys)),
         revived: Vec::new(),

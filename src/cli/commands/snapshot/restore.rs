@@ -136,11 +136,12 @@ pub(super) async fn run(args: &Args) -> Result {
     if args.dry_run {
         let (_, changes) =
             retry(&args.api, wait, async |api| preview(api, args, &upload).await).await?;
+        clock::check(changes.server_time_s, date)?;
         let changes = summary::format(&changes);
         return output::print(&format!("{changes}\n\nDry run: nothing was changed."));
     }
     let (api, attempt) =
-        retry(&args.api, wait, async |api| attempt_restore(api, args, &upload).await).await?;
+        retry(&args.api, wait, async |api| attempt_restore(api, args, &upload, date).await).await?;
     let (before, restored) = match attempt {
         Attempt::Skipped(kind) => return report_skipped(kind),
         Attempt::Answered(before, restored) => (before, (*restored)?),
@@ -211,7 +212,12 @@ async fn check_cluster(api: &Client, args: &Args) -> Result<Option<&'static str>
 
 /// Sends the upload. Fails only if it is certain that nothing has changed, so that a failure may be
 /// retried.
-async fn attempt_restore(api: &Client, args: &Args, upload: &Upload) -> Result<Attempt> {
+async fn attempt_restore(
+    api: &Client,
+    args: &Args,
+    upload: &Upload,
+    date: SystemTime,
+) -> Result<Attempt> {
     // A forming cluster confirms reads before its servers accept requests.
     match api.servers().await {
         Err(error) if error.is_refusal() => return Ok(Attempt::Answered(None, Err(error).into())),
@@ -227,6 +233,7 @@ async fn attempt_restore(api: &Client, args: &Args, upload: &Upload) -> Result<A
         changes => Some(changes?),
     };
     if let Some(changes) = &changes {
+        clock::check(changes.server_time_s, date)?;
         // Standard output keeps its one line, which scripts read.
         note!("{}\n", summary::format(changes));
     }
