@@ -14,7 +14,7 @@ use anyhow::anyhow;
 use http::StatusCode;
 
 use remora_admin_api::{AclRequest, AclSettings, DefaultPolicyParam};
-use remora_client::{Document, NewToken};
+use remora_client::{Document, NewToken, Probe};
 use remora_cluster::AclReset;
 use remora_text::units::count;
 
@@ -35,9 +35,9 @@ pub(in crate::cli) struct Args {
 enum Command {
     /// Require a token with permission for every request, at every agent
     Enable {
-        /// Policy that applies if no rule matches
-        #[arg(long, value_name = "POLICY", value_parser = ["deny", "allow"], default_value = "deny")]
-        default_policy: String,
+        /// Policy that applies if no rule matches [default: deny, or unchanged with --key-list-policy]
+        #[arg(long, value_name = "POLICY", value_parser = ["deny", "allow"])]
+        default_policy: Option<String>,
         /// Require the level `list` to list keys, like Consul's enable_key_list_policy [default: unchanged]
         #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         key_list_policy: Option<bool>,
@@ -73,7 +73,7 @@ pub(super) async fn run(args: &Args) -> Result {
     match &args.command {
         None => print_status(&args.common, &args.common.api.open()?.acl_settings().await?),
         Some(Command::Enable { default_policy, key_list_policy, common }) => {
-            enable(common, default_policy, *key_list_policy).await
+            enable(common, default_policy.as_deref(), *key_list_policy).await
         }
         Some(Command::Disable(common)) => {
             let default_policy = DefaultPolicyParam::Deny;
@@ -92,12 +92,28 @@ pub(super) async fn run(args: &Args) -> Result {
 }
 
 /// Enables ACLs, and says so if that replaces the default policy of ACLs that were enabled already.
-async fn enable(common: &CommonArgs, policy: &str, key_list_policy: Option<bool>) -> Result {
-    let before = common.api.open()?.acl_settings().await.ok();
+async fn enable(
+    common: &CommonArgs,
+    policy: Option<&str>,
+    key_list_policy: Option<bool>,
+) -> Result {
+    // `--key-list-policy` alone changes that setting only, so the current policy must be known.
+    let keeps_policy = policy.is_none() && key_list_policy.is_some();
+    let api = common.api.open()?;
+    if keeps_policy {
+        // An agent that is behind could report an `allow` that has been replaced since.
+        api.probe(Probe::LinearizableRead).await?;
+    }
+    let before = match api.acl_settings().await {
+        Err(error) if keeps_policy => return Err(error.into()),
+        settings => settings.ok().filter(|acl| acl.enabled),
+    };
+    let kept = before.as_ref().filter(|_| keeps_policy).map(|acl| acl.default_policy.as_str());
+    let policy = policy.or(kept).unwrap_or("deny");
     let default_policy =
         if policy == "allow" { DefaultPolicyParam::Allow } else { DefaultPolicyParam::Deny };
     set_mode(common, AclRequest { enabled: true, default_policy, key_list_policy }).await?;
-    if let Some(before) = before.filter(|acl| acl.enabled && acl.default_policy != policy) {
+    if let Some(before) = before.as_ref().filter(|acl| acl.default_policy != policy) {
         note!("the default policy was changed from {} to {policy}", before.default_policy);
     }
     Ok(())
