@@ -25,13 +25,13 @@ fn a_program_inherits_the_agents_environment_without_its_secrets() {
         output = output.display()
     );
     let source = "{{ env('PLAIN') }} {{ env('REMORA_JOIN_TOKEN', 'unset') }} \
-                  {{ env('CONSUL_HTTP_TOKEN', 'unset') }}";
+                  {{ env('CONSUL_HTTP_TOKEN', 'unset') }} {{ env('REMORA_PASSWORD', 'unset') }}";
     let templates =
         format!("templates: [{{ contents: {source:?}, destination: {} }}]", rendered.display());
     let mut spec = AgentSpec::server("programs").with(&script(&check)).with(&templates);
     spec.before = format!(
         "ulimit -Sn 512; export PLAIN=here REMORA_TOKEN=s1 CONSUL_HTTP_TOKEN=s2 \
-         REMORA_JOIN_TOKEN={}",
+         REMORA_PASSWORD=s3 REMORA_JOIN_TOKEN={}",
         tokens().server.as_str()
     );
     let _agent = Agent::start(spec);
@@ -39,7 +39,7 @@ fn a_program_inherits_the_agents_environment_without_its_secrets() {
         fs::read_to_string(&output).map_err(|error| error.to_string())
     });
     assert!(output.contains("PLAIN=here\n") && output.contains("open files 512\n"), "{output}");
-    assert!(!output.contains("TOKEN"), "{output}");
+    assert!(!output.contains("TOKEN") && !output.contains("REMORA_PASSWORD"), "{output}");
     // The test process may have inherited ignored signals: a shell's background jobs ignore some.
     // Only signals that are ignored or blocked in addition count.
     let own = fs::read_to_string("/proc/self/status").unwrap();
@@ -51,7 +51,7 @@ fn a_program_inherits_the_agents_environment_without_its_secrets() {
         // The C library uses real-time signals itself, which begin at bit 31.
         assert_eq!(mask(&output) & !mask(&own) & 0x7fff_ffff, 0, "{signals}{:x}", mask(&output));
     }
-    assert_eq!(fs::read_to_string(rendered).unwrap(), "here unset unset");
+    assert_eq!(fs::read_to_string(rendered).unwrap(), "here unset unset unset");
 }
 
 /// The shell starts processes and then executes the agent, which inherits them. In a container the

@@ -259,6 +259,24 @@ fn the_app_and_its_steps_get_the_configured_variables() {
 }
 
 #[test]
+fn only_an_app_that_asks_for_the_password_gets_it() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let inherited = ["env", "REMORA_PASSWORD=own", paths::program(), "run"];
+    for flags in [&[][..], &["--pass-env", "REMORA_PASSWORD"][..]] {
+        let mut job = RunProcess::launch(&inherited, &server, "run: { command: [env] }", flags);
+        assert_eq!(job.code(), Some(0), "{}", job.read("log"));
+        assert_eq!(job.read("out").contains("REMORA_PASSWORD=own"), !flags.is_empty());
+    }
+    assert_eq!(
+        remora_testkit::run_ok(
+            &server,
+            "REMORA_PASSWORD=own remora lock job -- printenv REMORA_PASSWORD"
+        ),
+        "own\n"
+    );
+}
+
+#[test]
 fn the_template_flag_takes_a_reload_command() {
     let server = Agent::start(AgentSpec::server("server"));
     put(&server, "name", "shop");

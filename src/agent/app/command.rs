@@ -80,7 +80,7 @@ pub(super) async fn start(command: Command) -> Result<Tree, StartError> {
     Ok(tree)
 }
 
-/// Logs the tokens in the agent's environment that the app does not get.
+/// Logs the secrets in the agent's environment that the app does not get.
 pub(super) fn log_withheld(spec: &AppSpec, keys: &KeyVariables) {
     let is_withheld = |name: &&str| {
         let is_given = spec.pass_env.iter().chain(spec.set_env.keys()).any(|given| given == name)

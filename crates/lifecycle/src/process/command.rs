@@ -11,8 +11,9 @@ use super::activation::NamedSocket;
 use super::messages::{Start, Stop, TerminalAccess};
 use crate::Signal;
 
-/// Variables that hold join tokens and ACL tokens. The agent hides them from programs and templates.
-pub const SECRETS: [&str; 3] = ["REMORA_JOIN_TOKEN", "REMORA_TOKEN", "CONSUL_HTTP_TOKEN"];
+/// Variables that hold tokens and passwords. The agent hides them from programs and templates.
+pub const SECRETS: [&str; 4] =
+    ["REMORA_JOIN_TOKEN", "REMORA_TOKEN", "CONSUL_HTTP_TOKEN", "REMORA_PASSWORD"];
 
 /// What this process was started with, and changes for itself.
 static INHERITED: OnceLock<Inherited> = OnceLock::new();
