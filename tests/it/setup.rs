@@ -220,6 +220,19 @@ fn servers_add_leaves_one_short_lived_token() {
 }
 
 #[test]
+fn servers_add_gives_a_sole_server_the_address_of_the_new_one() {
+    let shell = Agent::start(AgentSpec::server("shell"));
+    let server = initialized(&shell, false);
+    let add = as_admin("remora servers add s2");
+    let output = run_ok(&server, &add);
+    assert!(output.contains("s2/install") && output.contains("s1/install"), "{output}");
+    let config = run_ok(&server, "cat cluster/s1/remora.yaml");
+    assert!(config.contains("s2:8300"), "{config}");
+    assert!(!run_ok(&server, &add).contains("s1/install"));
+    assert_eq!(run_ok(&server, "cat cluster/s1/remora.yaml"), config);
+}
+
+#[test]
 fn an_interrupted_rotation_of_the_management_token_is_completed_by_the_next() {
     let shell = Agent::start(AgentSpec::server("shell"));
     let server = initialized(&shell, false);

@@ -71,6 +71,17 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     write(&target, JOIN_TOKEN, format!("{token}\n"))?;
     write_installer(&target)?;
     write(&target, CONFIG, serde_saphyr::to_string(&config).context(CONFIG)?)?;
+    let address = format!("{}:8300", server.url_host());
+    let mut updated = Vec::new();
+    for (other, config) in configs.iter().filter(|(other, _)| *other != target) {
+        if members.iter().any(|member| config["node"] == *member.name)
+            && let Some(config) = add_peer(config, &address, members.len())
+        {
+            write(other, CONFIG, serde_saphyr::to_string(&config).context(CONFIG)?)?;
+            let host = host_of(&config).context("the config has no `node`")?;
+            updated.push((other, install_commands(other, host)));
+        }
+    }
     let admin = dir.join(ADMIN);
     if let Ok(env) = read(&admin.join("env")) {
         write(
@@ -85,7 +96,14 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         output::print(&format!("retired the server's earlier join token {id}"))?;
     }
     let install = install_commands(&target, &server.address());
-    output::print(&format!("wrote {}. Install it:\n{install}", target.display()))
+    output::print(&format!("wrote {}. Install it:\n{install}", target.display()))?;
+    for (other, install) in updated {
+        let other = other.display();
+        output::print(&format!(
+            "added {address} to the config in {other}. Then install that again:\n{install}"
+        ))?;
+    }
+    Ok(())
 }
 
 fn token_name(node: &str) -> String {
@@ -167,6 +185,27 @@ fn set_addresses(
     Some(())
 }
 
+/// Returns the config with `address` in `join`, if the server would otherwise find no other one
+/// after the loss of its data, and bootstrap a second cluster. `servers` is their current number.
+fn add_peer(config: &Value, address: &str, servers: usize) -> Option<Value> {
+    let mut config = config.clone();
+    let join = config.pointer_mut("/cluster/join")?.as_array_mut()?;
+    // The further entries of a sole server may be hosts that were mistyped or removed.
+    let may_lack_peer = join.len() < 2 || servers < 2;
+    if !may_lack_peer || join.iter().any(|entry| entry.as_str() == Some(address)) {
+        return None;
+    }
+    join.push(json!(address));
+    Some(config)
+}
+
+/// Returns the address or name by which `init` or an earlier run has addressed a server's host.
+fn host_of(config: &Value) -> Option<&str> {
+    let advertised = config["cluster"]["advertise"].as_str();
+    let ip = advertised.filter(|text| text.parse::<IpAddr>().is_ok());
+    ip.or(config["http"]["hosts"][0].as_str()).or(config["node"].as_str())
+}
+
 /// Appends a host to the list in `admin/env`, and drops the names whose directories were deleted.
 fn update_hosts(env: &str, host: &str, has_dir: impl Fn(&str) -> bool) -> String {
     let is_address = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
@@ -185,6 +224,21 @@ fn update_hosts(env: &str, host: &str, has_dir: impl Fn(&str) -> bool) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_server_that_may_lack_a_peer_gets_the_new_address() {
+        for (join, servers, expected) in [
+            (json!(["a"]), 1, Some(json!(["a", "new"]))),
+            (json!(["a"]), 3, Some(json!(["a", "new"]))),
+            (json!(["a", "b"]), 1, Some(json!(["a", "b", "new"]))),
+            (json!(["a", "b"]), 2, None),
+            (json!(["a", "new"]), 1, None),
+        ] {
+            let config = json!({ "cluster": { "join": join } });
+            let expected = expected.map(|join| json!({ "cluster": { "join": join } }));
+            assert_eq!(add_peer(&config, "new", servers), expected, "{config} {servers}");
+        }
+    }
 
     #[test]
     fn a_mistyped_host_leaves_the_environment_with_its_directory() {
