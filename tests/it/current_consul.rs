@@ -58,13 +58,11 @@ fn names_and_templates_of_tokens_reach_edges_and_outlast_restarts_and_restores()
 }
 
 #[test]
-fn the_key_list_policy_alone_keeps_the_default_policy_of_enabled_acls() {
+fn the_key_list_policy_alone_does_not_change_the_default_policy() {
     let (server, admin) = with_acls(AgentSpec::server("server"));
     for (command, policy, key_list_policy) in [
         ("enable --key-list-policy", "deny", true),
         ("enable --default-policy allow", "allow", true),
-        ("enable --key-list-policy false", "allow", false),
-        ("enable --key-list-policy", "allow", true),
         ("enable", "deny", true),
         ("enable --key-list-policy false --default-policy allow", "allow", false),
     ] {
@@ -73,6 +71,10 @@ fn the_key_list_policy_alone_keeps_the_default_policy_of_enabled_acls() {
         assert_eq!(settings["default_policy"], policy, "{command}");
         assert_eq!(settings["key_list_policy"], key_list_policy, "{command}");
     }
+    let refused = format!("remora acl enable --key-list-policy --token {TOKEN}");
+    let (_, error) = remora_testkit::fails(&server, &refused);
+    assert!(error.contains("--default-policy"), "{error}");
+    assert_eq!(admin.get("/admin/acl").unwrap().json()["default_policy"], "allow");
     run_ok(&server, &format!("remora acl disable --token {TOKEN}"));
     run_ok(&server, "remora acl enable --key-list-policy");
     assert_eq!(admin.get("/admin/acl").unwrap().json()["default_policy"], "deny");

@@ -14,7 +14,7 @@ use anyhow::anyhow;
 use http::StatusCode;
 
 use remora_admin_api::{AclRequest, AclSettings, DefaultPolicyParam};
-use remora_client::{Document, NewToken, Probe};
+use remora_client::{Document, NewToken};
 use remora_cluster::AclReset;
 use remora_text::units::count;
 
@@ -35,7 +35,7 @@ pub(in crate::cli) struct Args {
 enum Command {
     /// Require a token with permission for every request, at every agent
     Enable {
-        /// Policy that applies if no rule matches [default: deny, or unchanged with --key-list-policy]
+        /// Policy that applies if no rule matches [default: deny]
         #[arg(long, value_name = "POLICY", value_parser = ["deny", "allow"])]
         default_policy: Option<String>,
         /// Require the level `list` to list keys, like Consul's enable_key_list_policy [default: unchanged]
@@ -97,19 +97,14 @@ async fn enable(
     policy: Option<&str>,
     key_list_policy: Option<bool>,
 ) -> Result {
-    // `--key-list-policy` alone changes that setting only, so the current policy must be known.
-    let keeps_policy = policy.is_none() && key_list_policy.is_some();
-    let api = common.api.open()?;
-    if keeps_policy {
-        // An agent that is behind could report an `allow` that has been replaced since.
-        api.probe(Probe::LinearizableRead).await?;
+    let before = common.api.open()?.acl_settings().await.ok().filter(|acl| acl.enabled);
+    let allows = before.as_ref().is_some_and(|acl| acl.default_policy == "allow");
+    // Either guess would do harm: `deny` locks clients out, and `allow` leaves the cluster open.
+    if allows && policy.is_none() && key_list_policy.is_some() {
+        let why = "the default policy is allow: add --default-policy allow to keep it, or deny";
+        return Err(CliError::usage(anyhow!(why)));
     }
-    let before = match api.acl_settings().await {
-        Err(error) if keeps_policy => return Err(error.into()),
-        settings => settings.ok().filter(|acl| acl.enabled),
-    };
-    let kept = before.as_ref().filter(|_| keeps_policy).map(|acl| acl.default_policy.as_str());
-    let policy = policy.or(kept).unwrap_or("deny");
+    let policy = policy.unwrap_or("deny");
     let default_policy =
         if policy == "allow" { DefaultPolicyParam::Allow } else { DefaultPolicyParam::Deny };
     set_mode(common, AclRequest { enabled: true, default_policy, key_list_policy }).await?;
