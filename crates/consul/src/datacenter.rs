@@ -98,11 +98,9 @@ pub async fn admit_foreign(
     }
 }
 
-/// Returns whether the cluster has ACLs or etcd's users. A server that is behind learns of them
-/// first in the view of its own node.
+/// Returns whether the cluster has ACLs or etcd's users.
 fn is_secured(frontend: &ConsulContext) -> bool {
     frontend.cluster.snapshot().requires_authentication()
-        || frontend.cluster.own_node_snapshot().requires_authentication()
 }
 
 /// Returns the request's token, unless that is the anonymous one.

@@ -118,7 +118,7 @@ async fn stays_open(api: &Client) -> Result<bool> {
 /// Sends etcd's password to Remora only if that refuses the current credentials.
 async fn use_login(api: &mut Client, login: Option<&Login>) {
     if let Some(Login { name, password }) = login.cloned()
-        && api.call(&AuthUserListRequest {}).await.is_err()
+        && api.call(&AuthUserListRequest {}).await.is_err_and(|error| !error.is_transient())
     {
         api.use_login(UserLogin::new(name, password));
     }

@@ -75,7 +75,8 @@ pub(super) fn judge(unready: Option<String>, status: Option<&AgentStatus>) -> Ou
 
 /// Recognizes an edge whose config has a service that its rights do not cover.
 pub(super) fn denies_service(reason: &str) -> bool {
-    reason.contains("may not register")
+    // The first text is about its policies, the second about the list of `--service`.
+    reason.contains("may not register") || reason.contains("does not allow the service")
 }
 
 /// Recognizes `met 1 of 3 agents`.
