@@ -271,7 +271,11 @@ class Cluster:
 
     def add_edge(self, name, config=None, role="edge", policies=(), sources=None, has_disk=False):
         """Returns an edge or relay that has not started. It joins `sources`, or the servers."""
-        request = {"role": role} | ({"policies": list(policies)} if policies else {})
+        request = {"role": role}
+        if policies:
+            request["policies"] = list(policies)
+        elif self.acl and role != "server":
+            request["all_rights"] = True
         token = self.leader().must("POST", "/admin/join-token", request).json()["token"]
         membership = {
             "join": [source.peer for source in sources or self.servers],

@@ -54,8 +54,10 @@ def start(cluster, role, edge_rules=None):
     (server,) = cluster.start_servers()
     if role == "server":
         return server, server
-    rules = edge_rules or grant("read", 'service "db"', 'node_prefix ""')
-    rules += grant("read", 'key_prefix "app/"', 'service "web"', 'service "covert"')
+    rules = edge_rules or grant("read", 'node_prefix ""')
+    rules += grant("read", 'key_prefix "app/"', 'service "covert"')
+    # `plant` registers these at the edge.
+    rules += grant("write", 'service "web"', 'service "db"')
     cluster.add_policy("edge", rules)
     edge = cluster.add_edge("e1", config, policies=["edge"] if role == "limited-edge" else [])
     return server, edge.start().wait_ready()
@@ -211,8 +213,12 @@ def check_control_socket():
         server, agent = start(cluster, "limited-edge", grant("read", 'node "e1"'))
         cluster.add_edge("covert-agent").start().wait_ready()
         session = plant(server, agent)
+        # The edge may read the services that it registers, so it forwards only the lookups of another.
+        service = {"Service": "cache", "Tags": [MARKER]}
+        server.must("PUT", "/v1/catalog/register", {"Node": "far", "SkipNodeUpdate": True, "Service": service})
+        lookups = ["/v1/health/service/cache", "/v1/catalog/service/cache"]
         faults = []
-        for method, path, body in map(expand, routes.ROWS):
+        for method, path, body in map(expand, routes.ROWS + lookups):
             if re.match(local, path):
                 continue
             request = method, path.format(agent=agent.name, session=session), body

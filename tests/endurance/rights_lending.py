@@ -61,7 +61,9 @@ def start_edge(cluster, server_config=None, datacenter=None):
     vault = {"Name": "vault", "Address": "127.0.0.1", "Port": Mock(SECRET.encode()).server_port}
     server.must("PUT", REGISTER, vault)
     token = cluster.add_policy("edge", f"{READ_ALL} {READ_KEYS}")
-    edge = cluster.add_edge("e1", policies=["edge"])
+    # The edge may register these services, but its default token may not.
+    cluster.add_policy("apps", " ".join(f'service "{name}" {{ policy = "write" }}' for name in ("db", "api", "signed")))
+    edge = cluster.add_edge("e1", policies=["edge", "apps"])
     edge.config["acl"] = {"token_file": cluster.write_file("default.token", token)}
     directory = cluster.directory
     edge.config["http"]["listen"] += [f"127.0.0.1:{HTTP_PORT}", f"unix:{directory}/api.sock"]

@@ -36,7 +36,7 @@ MAX_FAILURES = 0.1
 # Growth that counts as noise. The log is apart from the other files: it moves by whole segments.
 TOLERANCES = {"memory KiB": 2048, "descriptors": 4, "log MiB": 32, "files KiB": 256, "series": 40}
 
-POLICY = " ".join(f'{kind}_prefix "" {{ policy = "read" }}' for kind in ("key", "service", "node"))
+POLICY = 'key_prefix "" { policy = "read" } service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 TEMPLATE = """{{ range services }}{{ range service .Name }}{{ .ID }} {{ end }}{{ end }}
 {{ range ls "soak" }}{{ keyOrDefault (print "soak/" .Key) "" }} {{ end }}"""
 

@@ -27,6 +27,8 @@ from benchmarks.suites.views import FOLLOWED, RULES, SETTLE_SECONDS, Cluster, Ed
 from benchmarks.workloads import Run, Suite, Workload
 
 SERVICES = 200
+#: An edge has only the services that its policy lets it register.
+APP_RULES = RULES + '\nservice_prefix "app-" { policy = "write" }'
 #: A multiple of the intervals at which the page repeats its requests.
 SECONDS = 20
 #: What every page requests besides its own data, with the seconds between two requests.
@@ -35,7 +37,7 @@ FRAME = {"/status/problems": 2, "/status/caller": 5}
 
 def start_edges(run: Run) -> tuple[Cluster, list[Server]]:
     cluster = Cluster(run, 3)
-    cluster.set_rules(RULES + '\nservice_prefix "app-" { policy = "write" }')
+    cluster.set_rules(APP_RULES)
     cluster.call("PUT", "/v1/kv/app/0", "first")
     for name in FOLLOWED:
         instance = {"Service": name, "Address": cluster.servers[0].ip, "Port": 8500}
@@ -134,6 +136,7 @@ def measure_rollout(run: Run) -> Figures:
 
 def measure_many(route: str, run: Run) -> Figures:
     cluster = Cluster(run, 3)
+    cluster.set_rules(APP_RULES)
     token = cluster.command("join-token", "--policy", "app", "--uses", str(run.size))
     with load.generator("edges", f"{cluster.servers[0].ip}:8300", 0, FOLLOWED[0], join_token=token) as program:
         Edges(cluster, program).join(run.size)
