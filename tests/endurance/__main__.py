@@ -20,7 +20,7 @@ from harness.wait import Failure
 from .allowed import ALLOWED
 from .cluster import die_with_parent
 
-MATRICES = ("files", "clocks", "memory", "rights", "apps")
+MATRICES = ("files", "clocks", "memory", "rights", "apps", "defaults")
 
 
 def parse_arguments():

@@ -15,4 +15,19 @@ ALLOWED = [
         "the nested call has failed",
         "A stopping agent cannot tell this call from a new one, and would never end if it accepted those.",
     ),
+    (
+        "defaults/commands/acl-enable/plain",
+        "any user gets the management token",
+        "Whoever calls `acl bootstrap` first could also have enabled the ACLs of the open cluster.",
+    ),
+    (
+        "defaults/revoked/*/recover-from-backup",
+        "the revoked right works again",
+        "After the loss of all servers, nothing knows a revocation that is newer than the backup.",
+    ),
+    (
+        "defaults/revoked/edge-revoked/other-name",
+        "the revoked right works again",
+        "The hosts of an app share its join token. `revoke` excludes one name, and says to retire the token.",
+    ),
 ]

@@ -80,3 +80,21 @@ fn values_and_credentials_stay_secret() {
 fn apps_keep_working_whatever_happens_to_the_cluster() {
     run_sample("apps");
 }
+
+#[test]
+fn every_command_is_classified() {
+    run_sample("defaults/commands/classified");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn commands_without_options_grant_nothing() {
+    run_sample("defaults/commands/join-token");
+    run_sample("defaults/commands/*/template");
+}
+
+#[test]
+#[ignore = "needs root and nft"]
+fn revocations_last() {
+    run_sample("defaults/revoked");
+}
