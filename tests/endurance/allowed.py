@@ -26,6 +26,11 @@ ALLOWED = [
         "After the loss of all servers, nothing knows a revocation that is newer than the backup.",
     ),
     (
+        "defaults/revoked/token-rotated/recover-from-backup-and-restore-newer",
+        "the revoked right works again",
+        "The server was installed from a copy of the earlier files, and no restore ends the token in a server's config.",
+    ),
+    (
         "defaults/revoked/edge-revoked/other-name",
         "the revoked right works again",
         "The hosts of an app share its join token. `revoke` excludes one name, and says to retire the token.",

@@ -61,8 +61,10 @@ def restart_servers(site: Site, _right: Right, revoke: Revoke) -> Host:
 
 
 def find_follower(site: Site) -> Host:
-    """Returns a server that neither leads nor serves the administrator."""
-    return next(server for server in site.servers[1:3] if server.status()["raft"] != "leader")
+    """Returns a server that neither leads nor serves the administrator: a standby, if any, so that a voter can go."""
+    states = {server["name"]: server["raft"] for server in site.query("remora servers")["servers"]}
+    followers = [server for server in site.servers[1:3] if states[server.name] != "leader"]
+    return next((server for server in followers if states[server.name] == "standby"), followers[0])
 
 
 def replace_disk(site: Site, server: Host) -> Host:

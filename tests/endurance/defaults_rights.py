@@ -115,6 +115,8 @@ class NarrowedRole(DeletedRole):
 
 
 class DeletedUser(Right):
+    login = ""
+
     def __init__(self, site: Site) -> None:
         super().__init__(site)
         for name in ("root", "reader"):
@@ -131,16 +133,19 @@ class DeletedUser(Right):
         self.change("user/delete", name="reader")
 
     def works(self, server: Host) -> bool:
+        """Tries a new login, or else the last one. A server that is behind accepts no login."""
+        login = server.call("POST", "/v3/auth/authenticate", {"name": "reader", "password": "first"}, token="")
+        if login.status == 200:
+            self.login = login.json()["token"]
+
         def probe() -> int:
-            response = server.call("POST", "/v3/auth/authenticate", {"name": "reader", "password": "first"}, token="")
-            if response.status == 200:
-                request = {"key": encode(KEY), "serializable": True}
-                response = server.call("POST", "/v3/kv/range", request, token=response.json()["token"])
+            request = {"key": encode(KEY), "serializable": True}
+            response = server.call("POST", "/v3/kv/range", request, token=self.login)
             if response.status not in (200, 400, 401, 403):
                 raise Refused(str(response))
             return int(response.status)
 
-        return bool(wait_until(f"{server.name} judges a login", probe) == 200)
+        return bool(wait_until(f"{server.name} judges a read", probe) == 200)
 
 
 class ChangedPassword(DeletedUser):
@@ -252,6 +257,9 @@ class RotatedAuthority(RevokedEdge):
         self.holder.stop_agent()
         self.retire_token()
         self.site.run("remora agent-ca rotate && remora agent-ca finish --force")
+        # The servers drop the former CA a moment after the command has returned.
+        for server in self.site.servers:
+            server.retry('grep -q "no longer trusted" "$JOURNAL"')
 
 
 class RemovedServer(Membership):
