@@ -130,6 +130,6 @@ def is_admitted(host: Host, *arguments: str) -> bool:
         require("panicked" not in host.log(), f"the agent of {host.name} has crashed")
         if DENIAL.search(host.log()) or not host.has_agent():
             return "denied"
-        raise Refused(host.log()[-400:])
+        raise Refused(host.log().strip().rpartition("\n")[2])
 
     return bool(wait_until(f"{host.name} is admitted or denied", probe) == "admitted")
