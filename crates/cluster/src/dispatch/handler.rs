@@ -131,6 +131,7 @@ impl PeerService {
             PeerRequest::Join(_)
                 | PeerRequest::LoginJoin(_)
                 | PeerRequest::CheckJoin(_)
+                | PeerRequest::Renew { .. }
                 | PeerRequest::ReadNodeSecret
                 | PeerRequest::CompareToken(_)
                 | PeerRequest::FollowKeys { .. }
