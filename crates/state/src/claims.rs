@@ -185,12 +185,9 @@ impl Names {
         }
     }
 
-    /// Returns the rows that all agents have.
+    /// Returns the claims and the lists of services, which all agents have.
     pub fn shared_rows(&self) -> impl Iterator<Item = NameChange> {
         let claims = puts(&self.claims, NameChange::Claim);
-        let services = puts(&self.member_services, NameChange::MemberServices);
-        let members = self.members_by_policy.keys();
-        let by_policy = members.map(|id| NameChange::MemberRegistersByPolicy(*id, true));
-        claims.chain(services).chain(by_policy)
+        claims.chain(puts(&self.member_services, NameChange::MemberServices))
     }
 }

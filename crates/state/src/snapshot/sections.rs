@@ -64,6 +64,9 @@ const DATACENTER: u8 = 24;
 const MAJORITY_CAPACITY: u8 = 25;
 /// Absent if the agents' CA was never rotated.
 const ROTATION: u8 = 26;
+/// Absent below feature level 9. A new kind of row gets its own section, because earlier releases skip
+/// that, while they would take a backup with an unknown row in `NAMES` for damaged.
+const MEMBERS_BY_POLICY: u8 = 27;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -149,6 +152,7 @@ pub(super) fn write(
     state.datacenter.iter().try_for_each(|name| out.row(DATACENTER, name))?;
     state.majority_capacity.iter().try_for_each(|row| out.row(MAJORITY_CAPACITY, row))?;
     state.rotation.rows().try_for_each(|row| out.row(ROTATION, &row))?;
+    state.names.members_by_policy.iter().try_for_each(|row| out.row(MEMBERS_BY_POLICY, &row))?;
     match (part, &state.history) {
         (SnapshotScope::Server, Some(history)) => {
             write_history(state, history, out)?;
@@ -281,6 +285,7 @@ impl Tables {
             CAPACITIES => each(rows, |(server, row)| state.put_capacity(server, Some(row))),
             MAJORITY_CAPACITY => each(rows, |row| state.majority_capacity = Some(row)),
             ROTATION => each(rows, |row| state.rotation.apply(&row)),
+            MEMBERS_BY_POLICY => load(rows, &mut state.names.members_by_policy),
             HISTORY.. if part == SnapshotScope::Server => self.take_server_part(kind, rows),
             _ => Ok(()),
         }
