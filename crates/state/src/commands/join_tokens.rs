@@ -278,6 +278,10 @@ pub(super) fn check(
     }
     match row.left {
         None => {}
+        // A removed server is refused for its removal, not for the one use of its token.
+        Some(0) if row.offline && change_set.base().is_excluded(&admission.name.folded()) => {
+            return Err(CommandRejected::Excluded(admission.name.clone()));
+        }
         Some(0) => return Err(CommandRejected::TokenUsedUp(id)),
         Some(left) => {
             let row = TokenRow { left: Some(left - 1), ..row };
