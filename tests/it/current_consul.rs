@@ -72,7 +72,7 @@ fn the_key_list_policy_alone_does_not_change_the_default_policy() {
         assert_eq!(settings["key_list_policy"], key_list_policy, "{command}");
     }
     let refused = format!("remora acl enable --key-list-policy --token {TOKEN}");
-    let (_, error) = remora_testkit::fails(&server, &refused);
+    let (_, error) = fails(&server, &refused);
     assert!(error.contains("--default-policy"), "{error}");
     assert_eq!(admin.get("/admin/acl").unwrap().json()["default_policy"], "allow");
     run_ok(&server, &format!("remora acl disable --token {TOKEN}"));

@@ -215,7 +215,7 @@ fn a_data_directory_of_the_sixth_release_opens_whole() {
 
 #[test]
 fn a_data_directory_of_the_sixth_release_keeps_its_join_token_and_its_excluded_name() {
-    let mut agent = Agent::launch_on(AgentSpec::server("released-1"), |dir| unpack(&SIXTH, dir));
+    let agent = Agent::launch_on(AgentSpec::server("released-1"), |dir| unpack(&SIXTH, dir));
     agent.wait_ready();
     let names = |command: &str| -> Vec<Value> {
         let rows: Vec<Value> = serde_json::from_str(&run_ok(&agent, command)).unwrap();
