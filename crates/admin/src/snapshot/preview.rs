@@ -47,11 +47,6 @@ pub async fn show(
     let summary = Transition::with_upload(&parts, body, options, move |transition| {
         // The work continues if the client disconnects, and so must the limit on it.
         let _permit = permit;
-        if params.prefix.is_none() {
-            let checked =
-                options.check_level(&transition.before, transition.backup.identity().cluster);
-            checked.map_err(|refusal| ApiError::Request(refusal.to_string()))?;
-        }
         summarize(&transition, params.prefix.as_deref(), &reads)
     });
     let mut summary = summary.await?;

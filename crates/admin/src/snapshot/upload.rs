@@ -54,10 +54,11 @@ impl Transition {
     ) -> Result<T> {
         let backup = read_backup(body, &parts.cluster.snapshot()).await?;
         let before = parts.cluster.read(Consistency::Linearizable).await?;
+        let access = options.access(&before);
         let safeguards =
             Safeguards { allow_open: options.allow_open, ..parts.cluster.safeguards() };
         let result = run_blocking(move || {
-            Transition::new(before, backup, &safeguards, options.access()).and_then(work)
+            Transition::new(before, backup, &safeguards, access).and_then(work)
         });
         result.await.map_err(|error| ApiError::Failed(error.to_string()))?
     }

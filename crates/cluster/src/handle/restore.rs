@@ -46,8 +46,9 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    pub fn access(self) -> AccessAfterRestore {
-        if self.with_access || self.allow_open {
+    /// Returns what a restore with these options does in this cluster, unless it is refused.
+    pub fn access(self, state: &State) -> AccessAfterRestore {
+        if self.with_access || self.allow_open || !state.supports(Feature::RestoreKeepsAccess) {
             AccessAfterRestore::Backup
         } else {
             AccessAfterRestore::Current
@@ -55,10 +56,11 @@ impl RestoreOptions {
     }
 
     /// Fails if the restore of a backup of `cluster` must keep access control, but cannot yet.
-    pub fn check_level(self, state: &State, cluster: u128) -> Result<(), CommandRejected> {
+    fn check_level(self, state: &State, cluster: u128) -> Result<(), CommandRejected> {
         let has_access_control = !(state.acl().is_untouched() && state.accounts().are_untouched());
         if state.supports(Feature::RestoreKeepsAccess)
-            || self.access() == AccessAfterRestore::Backup
+            || self.with_access
+            || self.allow_open
             || cluster != state.identity().cluster
             || !has_access_control
         {
@@ -199,12 +201,9 @@ impl RestoreSession<'_> {
         let allow_open = self.options.allow_open;
         let safeguards = Safeguards { allow_open, ..self.cluster.safeguards() };
         let level = self.cluster.snapshot().identity().level;
-        let source = match self.options.access() {
-            AccessAfterRestore::Current if level >= Feature::RestoreKeepsAccess.level() => {
-                ReplacementSource::BackupData(id)
-            }
-            // At a lower level, `check_level` has made sure that this revives nothing unasked.
-            _ => ReplacementSource::Backup(id),
+        let source = match self.options.access(&self.cluster.snapshot()) {
+            AccessAfterRestore::Current => ReplacementSource::BackupData(id),
+            AccessAfterRestore::Backup => ReplacementSource::Backup(id),
         };
         let replacement = Replacement { source, lineage, safeguards };
         let command = if level >= Feature::Replace.level() {

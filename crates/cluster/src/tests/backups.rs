@@ -191,3 +191,29 @@ async fn one_server_that_is_left_recovers_the_cluster() {
         agent.stop().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn during_an_upgrade_a_restore_that_cannot_keep_access_control_needs_consent() {
+    let level = remora_model::Feature::RestoreKeepsAccess.level() - 1;
+    let acl = remora_access::AclCommand::Enable {
+        default: remora_access::DefaultPolicy::Allow,
+        created: 0,
+    };
+    let world = World::new();
+    let server = Agent::start(crate::Config { level, ..world.server("s1", &[]) }).await;
+    let restore = async |with_access| {
+        let mut backup = Vec::new();
+        server.cluster.snapshot().back_up(&mut backup).unwrap();
+        let pieces = stream::iter([Ok::<_, ()>(Bytes::from(backup))]);
+        let options = RestoreOptions { with_access, allow_open: false };
+        server.cluster.restore(&AuthenticatedCaller::nobody(), options, pieces).await.unwrap()
+    };
+    assert!(restore(false).await.is_ok(), "there is no access control to keep");
+    for command in [acl, remora_access::AclCommand::Disable] {
+        server.cluster.propose(remora_state::Command::Acl(command)).await.unwrap();
+    }
+    let refusal = restore(false).await.unwrap_err().to_string();
+    assert!(refusal.contains("--with-access"), "{refusal}");
+    assert!(restore(true).await.is_ok());
+    server.stop().await;
+}

@@ -9,6 +9,7 @@ use anyhow::anyhow;
 
 use remora_admin_api::{ImportParams, RestoreResponse, RestoreSummary, RestoredKeys};
 use remora_client::{Client, Probe, Reason, RestoreAccess};
+use remora_model::Feature;
 use remora_state::ImportSummary;
 use remora_text::errors::error_message;
 use remora_text::units::{Unit, count};
@@ -189,7 +190,14 @@ async fn preview(api: &Client, args: &Args, upload: &Upload) -> Result<RestoreSu
         let import = api.import_etcd(body, params, on_progress).await?;
         return Ok(summary::of_import(&import, api.caller().await?.users));
     }
-    let changes = api.preview_restore(body, args.key_prefix(), args.access(), on_progress).await?;
+    let access = match args.access() {
+        // Below that level every restore has this effect, and an older server rejects the parameter.
+        RestoreAccess::Restore if !api.supports(Feature::RestoreKeepsAccess).await? => {
+            RestoreAccess::Keep
+        }
+        access => access,
+    };
+    let changes = api.preview_restore(body, args.key_prefix(), access, on_progress).await?;
     let why =
         "the server runs an older release: upgrade it for --dry-run, --keys-only and --prefix";
     changes.ok_or_else(|| CliError::usage(anyhow!(why)))
@@ -236,6 +244,15 @@ async fn attempt_restore(
         clock::check(changes.server_time_s, date)?;
         // Standard output keeps its one line, which scripts read.
         note!("{}\n", summary::format(changes));
+        // A server of the previous release would not refuse this itself.
+        if !changes.revived.is_empty()
+            && args.access() == RestoreAccess::Keep
+            && !api.supports(Feature::RestoreKeepsAccess).await?
+        {
+            let why = "nothing was restored: until all agents are upgraded, this brings back the \
+                       revoked rights above. Add --with-access to accept that, or use --keys-only";
+            return Err(CliError::usage(anyhow!(why)));
+        }
     }
     // Verifying and comparing a large backup takes minutes, in which clients may have written.
     if let Some(kind) = check_cluster(api, args).await? {
