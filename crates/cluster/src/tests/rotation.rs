@@ -171,6 +171,10 @@ async fn a_server_that_was_removed_for_a_rotation_learns_of_that() {
     })
     .await;
     servers[0].cluster.remove_server(id).await.unwrap();
+    let refusal = servers[0].cluster.begin_rotation(None).await.unwrap_err().to_string();
+    let shared = servers[0].cluster.snapshot().identity().founding.unwrap();
+    assert!(refusal.contains(&format!("join-token retire {shared}")), "{refusal}");
+    servers[0].cluster.decide(Command::TokenRetire(shared)).await.unwrap();
     begin(&servers[0], &[]).await;
     servers[0].cluster.finish_rotation(false).await.unwrap();
     pins(&servers[1], root(&servers[0])).await;

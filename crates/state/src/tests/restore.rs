@@ -7,8 +7,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use remora_model::{
-    CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeId, Revision, ServiceDef,
-    SessionId, Source, TokenId, limits,
+    CheckDef, CheckKind, ClusterTime, Folded, Health, LeaseId, NodeId, RELOAD_LOCKS, Revision,
+    ServiceDef, SessionId, Source, TokenId, limits,
 };
 
 use super::TestStore;
@@ -112,6 +112,8 @@ proptest! {
         prop_assume!(names().all(|(name, _)| {
             saved.catalog.nodes.get(name).is_none_or(|node| node.row.def.agent.is_some())
         }));
+        // A reload slot is a lock, which its holder keeps. `replacement` tests that.
+        prop_assume!(before.keys_with_prefix(RELOAD_LOCKS.as_bytes()).next().is_none());
         prop_assume!(saved.identity().level <= before.identity().level);
         let entries = store.entries.len();
         let snapshot = before.encode(Scope::Server);
