@@ -116,7 +116,7 @@ fn every_kind_of_user_data_prevents_a_restore_if_empty() {
         assert!(run("restore --if-empty").starts_with("restored"), "before {kind}");
         send(method, path, body);
         assert!(run("restore --if-empty").contains(&format!("the cluster has {kind}")), "{kind}");
-        run("restore");
+        run("restore --with-access");
     }
 }
 

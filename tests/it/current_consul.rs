@@ -41,7 +41,7 @@ fn names_and_templates_of_tokens_reach_edges_and_outlast_restarts_and_restores()
     let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap());
     token["Name"] = "".into();
     assert_eq!(put(&admin, &path, &token)["Name"], Value::Null);
-    assert_eq!(admin.put("/v1/snapshot", backup).unwrap().status, 200);
+    assert_eq!(admin.put("/v1/snapshot?with_access", backup).unwrap().status, 200);
     server.kill();
     server.start_again();
     let restored = admin.get(&path).unwrap().json();

@@ -366,10 +366,9 @@ fn an_edge_holds_the_services_of_its_policies_and_a_server_answers_for_the_other
     assert!(!memory_has(edge, "hidden-93fe") && !memory_has(edge, "host-billing"));
     assert_eq!(here.get("/status").unwrap().json()["holds_whole_catalog"], false);
 
-    // The edge has the instances on its own node, but these are not the whole service.
+    // Not even a management token adds to the rights of the edge.
     let own = here.put("/v1/agent/service/register", r#"{"Name": "billing", "Port": 2}"#);
-    assert_eq!(own.unwrap().status, 200);
-    assert_eq!(here.get("/v1/agent/services").unwrap().json()["billing"]["Port"], 2);
+    assert_eq!(own.unwrap().status, 403);
     assert_eq!(there.put("/v1/session/create", "{}").unwrap().status, 200);
     for path in [
         "/v1/health/service/api",

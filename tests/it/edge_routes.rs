@@ -286,6 +286,10 @@ fn the_edge_applies_its_own_default_token_and_blocked_paths() {
 fn near_the_agent_means_the_edge_and_deregistration_reaches_other_nodes() {
     let fixture = Fixture::start();
     let edge = fixture.agents.manager().at(&fixture.edge());
+    fixture
+        .agents
+        .set_rules(&format!(r#"{KEYS_AND_API} service "billing" {{ policy = "write" }}"#));
+    assert_eq!(edge.get("/v1/query?consistent").unwrap().status, 200);
     let own = edge.put("/v1/agent/service/register", r#"{"Name": "billing", "ID": "own"}"#);
     assert_eq!(own.unwrap().status, 200);
     let query = json!({ "Name": "near", "Service": { "Service": "billing", "Near": "_agent" } });

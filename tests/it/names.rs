@@ -228,9 +228,10 @@ fn a_member_gets_the_restrictions_of_its_configured_join_token() {
     let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
     let secret = server.client().put("/v1/acl/bootstrap", "").unwrap().json()["SecretID"].clone();
     let manager = server.client().with_token(secret.as_str().unwrap());
-    let policy = json!({ "Name": "web", "Rules": r#"key_prefix "web/" { policy = "read" }"# });
+    let policy = json!({ "Name": "web", "Rules": r#"service "a" { policy = "write" }"# });
     assert_eq!(manager.put("/v1/acl/policy", policy.to_string()).unwrap().status, 200);
-    let create = |request: Value| {
+    let create = |mut request: Value| {
+        request["all_rights"] = request["policies"].is_null().into();
         let token = manager.post("/admin/join-token", request.to_string()).unwrap().json();
         JoinToken::parse(token["token"].as_str().unwrap())
     };
@@ -300,7 +301,7 @@ fn an_edge_with_policies_keeps_its_name_and_reports_a_deleted_policy() {
     let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
     let secret = server.client().put("/v1/acl/bootstrap", "").unwrap().json()["SecretID"].clone();
     let manager = server.client().with_token(secret.as_str().unwrap());
-    let policy = json!({ "Name": "web", "Rules": r#"key_prefix "web/" { policy = "read" }"# });
+    let policy = json!({ "Name": "web", "Rules": r#"service "a" { policy = "write" }"# });
     let policy = manager.put("/v1/acl/policy", policy.to_string()).unwrap().json();
     let request = json!({ "policies": ["web"], "services": ["a"] }).to_string();
     let token = manager.post("/admin/join-token", request).unwrap().json();

@@ -69,7 +69,10 @@ fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
 
     let revision = as_admin("remora status --json | grep '\"revision\"'");
     let before = run_ok(&server, &revision);
-    let summary = run_ok(&server, &as_admin("remora snapshot restore --dry-run backup"));
+    let kept = run_ok(&server, &as_admin("remora snapshot restore --dry-run backup"));
+    assert!(kept.contains("--with-access restores") && !kept.contains("valid again"), "{kept}");
+    let summary =
+        run_ok(&server, &as_admin("remora snapshot restore --with-access --dry-run backup"));
     assert_eq!(run_ok(&server, &revision), before);
     assert_has(
         &summary,
@@ -86,7 +89,7 @@ fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
         ],
     );
 
-    let output = run_ok(&server, &as_admin("remora snapshot restore backup 2> said"));
+    let output = run_ok(&server, &as_admin("remora snapshot restore --with-access backup 2> said"));
     assert!(
         output.starts_with("restored backup: 2 keys") && output.lines().count() == 1,
         "{output}"
@@ -136,11 +139,13 @@ fn a_restore_names_every_change_of_rights_and_what_it_keeps() {
             "clients without a token: are denied".to_owned(),
         ),
     ] {
-        let said =
-            run_ok(&server, &as_admin(&format!("{change}; remora snapshot restore closed 2>&1")));
+        let said = run_ok(
+            &server,
+            &as_admin(&format!("{change}; remora snapshot restore --with-access closed 2>&1")),
+        );
         assert_has(&said, &[&expected]);
     }
-    let said = run_ok(&server, &as_admin("remora snapshot restore --dry-run open"));
+    let said = run_ok(&server, &as_admin("remora snapshot restore --with-access --dry-run open"));
     assert_has(&said, &["Not restored:\n  the default policy: deny, but allow in the backup"]);
 }
 

@@ -208,8 +208,7 @@ fn servers_add_leaves_one_short_lived_token() {
     }
     let list = run_ok(&server, &as_admin("remora join-token list --json"));
     let list: Vec<Value> = serde_json::from_str(&list).unwrap();
-    assert_eq!(list.iter().filter(|row| row["offline"] == false).count(), 2, "{list:?}");
-    assert!(list.iter().any(|row| row["founding"] == true), "{list:?}");
+    assert_eq!(list.len(), 2, "the token of `init` is retired too: {list:?}");
     for (host, members) in [("s1", json!(["s1"])), ("s2", json!([]))] {
         let token = JoinToken::parse(&run_ok(&server, &format!("cat cluster/{host}/join-token")));
         let row = list.iter().find(|row| row["id"] == token.id()).unwrap();

@@ -462,7 +462,7 @@ fn members(
         max_extent: max_extent(file),
         expect,
         token,
-        first_servers: token::first_servers(section)?,
+        first_servers: token::first_servers(&section.first_servers)?,
         login,
         client_urls: client_urls(&file.http, advertise.ip()),
         lifetimes: lifetimes(section.certificate_ttl.map(|period| period.0))?,

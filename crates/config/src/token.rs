@@ -11,7 +11,6 @@ use remora_model::{bare, decode_text, limits};
 use remora_text::errors::os_error_text;
 
 use super::error::{ConfigError, Result};
-use super::schema::ClusterSection;
 
 /// The environment variable that holds the token itself.
 pub(super) const VARIABLE: &str = "REMORA_JOIN_TOKEN";
@@ -92,10 +91,10 @@ pub(super) fn read_token(key: &str, path: &Path) -> Result<String> {
 }
 
 /// Parses `cluster.first_servers`.
-pub(super) fn first_servers(section: &ClusterSection) -> Result<Vec<PublicToken>> {
+pub(super) fn first_servers(texts: &[String]) -> Result<Vec<PublicToken>> {
     let invalid =
         || ConfigError::setting("cluster.first_servers", "expected what `remora init` has written");
-    section.first_servers.iter().map(|text| PublicToken::parse(text).ok_or_else(invalid)).collect()
+    texts.iter().map(|text| PublicToken::parse(text).ok_or_else(invalid)).collect()
 }
 
 #[cfg(test)]
