@@ -4,10 +4,10 @@
 //! An exclusion concerns one name. Whoever has a token that admits further agents can join under
 //! another, so the queries for such tokens are here too.
 
-use remora_model::{Folded, NodeId, NodeName, Role, TokenId, limits};
+use remora_model::{Feature, Folded, NodeId, NodeName, Role, TokenId, limits};
 
 use super::change_set::ChangeSet;
-use super::members;
+use super::{join_tokens, members};
 use crate::State;
 use crate::change::Change;
 use crate::claims::{Exclusion, NameChange};
@@ -30,9 +30,17 @@ pub(super) fn exclude_name(change_set: &mut ChangeSet<'_>, name: &NodeName) -> D
     if change_set.base().agent_named(&name.folded()).is_some() {
         return Err(CommandRejected::NameTaken(name.clone()));
     }
+    let (base, name) = (change_set.base(), name.folded());
+    // The new row does not say that this was a server, which a rotation of the CA has to know.
+    if base.supports(Feature::ServerTokens)
+        && let Some(id) = base.names.exclusions.get(&name).and_then(|row| row.server)
+        && let Some(token) = base.token_of_former_server(&name)
+    {
+        join_tokens::put_former_server(change_set, name.clone(), id, token);
+    }
     // Repeating an exclusion needs no room, and must not evict another one.
-    readmit(change_set, &name.folded());
-    put(change_set, name.folded(), None);
+    readmit(change_set, &name);
+    put(change_set, name, None);
     Ok(Outcome::Done)
 }
 
@@ -69,16 +77,18 @@ impl State {
     /// Returns a removed server that may hold a join token which admits servers under any name, and
     /// that token. Only servers know this.
     pub fn token_of_removed_server(&self) -> Option<(&Folded, TokenId)> {
-        let shared = self
-            .identity
-            .founding
-            .filter(|id| self.token(*id).is_some_and(TokenRow::is_shared_offline));
-        let mut removed = self.names.exclusions.iter().filter(|(_, row)| row.server.is_some());
-        removed.find_map(|(name, _)| {
-            let own = self.names.former_servers.get(name).map(|(_, token)| *token);
-            let row = self.token(own.or(shared)?)?;
-            self.admits_any_server(row).then_some((name, row.def.id))
+        self.names.exclusions.iter().find_map(|(name, row)| {
+            let was_server = row.server.is_some() || self.names.former_servers.contains_key(name);
+            let token = self.token(self.token_of_former_server(name).filter(|_| was_server)?)?;
+            self.admits_any_server(token).then_some((name, token.def.id))
         })
+    }
+
+    /// Returns the token that a former server of this name has. Any of them may have the shared one.
+    fn token_of_former_server(&self, name: &Folded) -> Option<TokenId> {
+        let is_shared = |id: &TokenId| self.token(*id).is_some_and(TokenRow::is_shared_offline);
+        let own = self.names.former_servers.get(name).map(|(_, token)| *token);
+        own.or(self.identity.founding.filter(is_shared))
     }
 
     fn admits_any_server(&self, token: &TokenRow) -> bool {

@@ -152,14 +152,39 @@ pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
     let token = base.token_of(id).and_then(|token| base.token(token));
     let token = token.filter(|row| !row.is_shared_offline());
     let Some(token) = token.filter(|_| base.supports(Feature::ReturningServers)) else { return };
-    let former = &base.names.former_servers;
+    put_former_server(change_set, server.name.folded(), id, token.def.id);
+}
+
+pub(super) fn put_former_server(
+    change_set: &mut ChangeSet<'_>,
+    name: Folded,
+    id: NodeId,
+    token: TokenId,
+) {
+    let former = &change_set.base().names.former_servers;
     if former.len() >= limits::JOIN_TOKENS
         && let Some((oldest, _)) = former.iter().min_by_key(|(_, (id, _))| *id)
     {
         change_set.push(Change::Name(NameChange::FormerServer(oldest.clone(), None)));
     }
-    let row = Some((id, token.def.id));
-    change_set.push(Change::Name(NameChange::FormerServer(server.name.folded(), row)));
+    change_set.push(Change::Name(NameChange::FormerServer(name, Some((id, token)))));
+}
+
+/// Ends the right of all former servers to return with their own tokens, however they were removed.
+/// One that returned after a rotation of the CA would get the new key.
+pub(super) fn forget_former_servers(change_set: &mut ChangeSet<'_>) {
+    let base = change_set.base();
+    if !base.supports(Feature::ServerTokens) {
+        return;
+    }
+    for (name, (_, token)) in &base.names.former_servers {
+        if base.names.token_servers.get(token) == Some(name) {
+            // It has a use left if the server was a member when it got it.
+            delete(change_set, *token);
+        } else {
+            change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
+        }
+    }
 }
 
 /// Forgets the token of the removed server whose name another server gets.

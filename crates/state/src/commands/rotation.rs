@@ -5,6 +5,7 @@ use std::sync::Arc;
 use remora_model::{Digest, Feature, Member, NodeId, limits};
 
 use super::change_set::{ChangeSet, change_identity};
+use super::join_tokens;
 use crate::State;
 use crate::change::Change;
 use crate::command::{CommandRejected, Outcome};
@@ -38,6 +39,7 @@ fn begin(change_set: &mut ChangeSet<'_>, root: Digest) -> Decision {
     if base.servers().any(|server| base.rotation.has_moved(server.id)) {
         return Err(RotationRejected::InProgress.into());
     }
+    join_tokens::forget_former_servers(change_set);
     change_set.push(Change::Rotation(RotationChange::NextRoot(Some(root))));
     Ok(Outcome::Done)
 }
@@ -69,6 +71,7 @@ fn finish(change_set: &mut ChangeSet<'_>, root: Digest) -> Decision {
     for (id, _) in base.rotation.moved.iter().filter(|(_, report)| report.root != root) {
         forget(change_set, *id);
     }
+    join_tokens::forget_former_servers(change_set);
     if base.supports(Feature::OutdatedBackup) && base.last_backup.is_some() {
         change_set.push(Change::BackupSaved(OUTDATED_BACKUP));
     }

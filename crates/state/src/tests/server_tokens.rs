@@ -5,6 +5,7 @@ use remora_model::{ClusterTime, Digest, Folded, NodeId, NodeName, Role, TokenId}
 use super::replacement::run;
 use super::{TestStore, founder};
 use crate::names::{NameCommand, NamedTokenPut};
+use crate::rotation::RotationCommand;
 use crate::{
     Admission, ClusterBootstrap, Command, Outcome, Settings, SnapshotScope, State, TokenDef,
     TokenPut, Trust,
@@ -137,4 +138,35 @@ fn a_shared_token_admits_any_server_and_is_reported() {
     assert!(joins(&mut store, "n2", Role::Server, 1));
     run(&mut store, Command::TokenRetire(TokenId(1)));
     assert_eq!(store.state.token_of_removed_server(), None);
+}
+
+#[test]
+fn revoking_a_removed_server_does_not_hide_its_shared_token() {
+    let mut store = TestStore::founded();
+    let revoke = |name| Command::Name(NameCommand::ExcludeName(NodeName::new(name).unwrap()));
+    run(&mut store, revoke("never-a-server"));
+    assert_eq!(store.state.token_of_removed_server(), None);
+    assert!(joins(&mut store, "n2", Role::Server, 1));
+    remove(&mut store, "n2");
+    run(&mut store, revoke("n2"));
+    assert!(!joins(&mut store, "n2", Role::Server, 1));
+    assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new("n2"), TokenId(1))));
+}
+
+#[test]
+fn only_the_members_at_a_rotation_can_return_after_it() {
+    let mut store = initialized();
+    add(&mut store, ADDED, "n4");
+    assert!(joins(&mut store, "n4", Role::Server, ADDED));
+    add(&mut store, ADDED + 1, "n4");
+    run(&mut store, Command::TokenRetire(TokenId(ADDED)));
+    lose(&mut store, "n3");
+    lose(&mut store, "n4");
+    run(&mut store, Command::Rotation(RotationCommand::Begin(Digest([8; 32]))));
+    assert_admits_nobody(&mut store, 3, &["n3"]);
+    assert_admits_nobody(&mut store, ADDED + 1, &["n4"]);
+    lose(&mut store, "n2");
+    assert!(joins(&mut store, "n2", Role::Server, 2));
+    add(&mut store, ADDED + 2, "n3");
+    assert!(joins(&mut store, "n3", Role::Server, ADDED + 2));
 }
