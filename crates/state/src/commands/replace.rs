@@ -70,8 +70,13 @@ fn replace_by_backup(
     access: AccessAfterRestore,
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
-    let access =
-        if succeeds_access_of(base, &backup) { access } else { AccessAfterRestore::Backup };
+    let is_own = backup.identity.cluster == base.identity.cluster;
+    let access = if is_own { access } else { AccessAfterRestore::Backup };
+    if access == AccessAfterRestore::Current && has_later_access(&backup, base) {
+        let why = "the backup has changes of tokens or users that this cluster has lost in a \
+                   recovery: add --with-access to restore them too, or use --keys-only";
+        return Err(CommandRejected::Restore(why.to_owned()));
+    }
     let backup = safeguards.prepare_backup(base, backup);
     let outcome = restore::apply_backup(change_set, &backup, lineage, access);
     if access == AccessAfterRestore::Backup {
@@ -82,14 +87,11 @@ fn replace_by_backup(
     Ok(outcome)
 }
 
-/// Returns whether the cluster's access control has developed from that of the backup. It has not if
-/// another cluster saved the backup. Nor has it if the cluster was recovered from an older state and
-/// has not changed it since: the backup then has the later revocations.
-fn succeeds_access_of(base: &State, backup: &State) -> bool {
-    let version = |state: &State| (state.acl.switch().index, state.accounts.revision());
-    let (current, saved) = (version(base), version(backup));
-    let is_backup_newer = saved != current && saved.0 >= current.0 && saved.1 >= current.1;
-    backup.identity.cluster == base.identity.cluster && !is_backup_newer
+/// Returns whether the cluster was recovered from a state before the backup's ACLs or users. Either
+/// side may then have revocations that the other lacks, so only the operator can choose.
+fn has_later_access(backup: &State, base: &State) -> bool {
+    backup.acl.switch().index > base.acl.switch().index
+        || backup.accounts.revision() > base.accounts.revision()
 }
 
 impl State {

@@ -300,7 +300,7 @@ fn another_cluster_gets_the_access_control_of_the_backup() {
 }
 
 #[test]
-fn a_cluster_that_was_recovered_from_an_older_state_gets_the_later_revocations() {
+fn a_cluster_that_was_recovered_from_an_older_state_must_ask_for_the_later_revocations() {
     let (old, store) = revoked_after_backup();
     let newer = backup(&store.state);
     let mut reader = crate::BackupReader::default();
@@ -309,7 +309,10 @@ fn a_cluster_that_was_recovered_from_an_older_state_gets_the_later_revocations()
     replace(&mut store, ReplacementSource::Survivor(NodeId(1)), &[], at(FLOOR));
     run(&mut store, Command::Unstage(7));
     assert_eq!(has_revoked(&store.state), [true; 2]);
-    replace(&mut store, DATA, &newer, at(FLOOR + 1000));
+    let outcome = replace(&mut store, DATA, &newer, at(FLOOR + 1000));
+    assert!(format!("{outcome:?}").contains("--with-access"), "{outcome:?}");
+    run(&mut store, Command::Unstage(7));
+    replace(&mut store, BACKUP, &newer, at(FLOOR + 1000));
     assert_eq!(has_revoked(&store.state), [false; 2]);
 }
 

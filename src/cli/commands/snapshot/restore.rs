@@ -188,7 +188,11 @@ async fn preview(api: &Client, args: &Args, upload: &Upload) -> Result<RestoreSu
     if upload.etcd.is_some() && args.key_prefix().is_none() {
         let params = ImportParams { force: true, dry_run: true, ..ImportParams::default() };
         let import = api.import_etcd(body, params, on_progress).await?;
-        return Ok(summary::of_import(&import, api.caller().await?.users));
+        let mut summary = summary::of_import(&import, api.caller().await?.users);
+        if api.status().await?.value.imported_source.is_some() {
+            summary.revived = summary::revived_by_import(&import);
+        }
+        return Ok(summary);
     }
     let access = match args.access() {
         // Below that level every restore has this effect, and an older server rejects the parameter.
@@ -244,13 +248,10 @@ async fn attempt_restore(
         clock::check(changes.server_time_s, date)?;
         // Standard output keeps its one line, which scripts read.
         note!("{}\n", summary::format(changes));
-        // A server of the previous release would not refuse this itself.
-        if !changes.revived.is_empty()
-            && args.access() == RestoreAccess::Keep
-            && !api.supports(Feature::RestoreKeepsAccess).await?
-        {
-            let why = "nothing was restored: until all agents are upgraded, this brings back the \
-                       revoked rights above. Add --with-access to accept that, or use --keys-only";
+        // Neither an import of etcd's data nor a cluster below feature level 9 can keep its own.
+        if !changes.revived.is_empty() && args.access() == RestoreAccess::Keep {
+            let why = "nothing was restored: this restore cannot keep the cluster's access control, \
+                       and would bring back the rights above. Add --with-access to accept that";
             return Err(CliError::usage(anyhow!(why)));
         }
     }
