@@ -60,12 +60,18 @@ pub async fn run(server: Arc<Server>, mut writer: Writer) {
     let mut applier = StreamApplier::new(writer, options, LEVEL, comparison);
     loop {
         sleep(CHECK_INTERVAL).await;
-        if server.is_behind()
+        if may_lack_entries(&server)
             && let Err(error) = follow_leader(&server, &mut applier).await
         {
             tracing::debug!(%error, "cannot replicate this server's node from the leader");
         }
     }
+}
+
+/// A server that the leader cannot reach learns of no commit, so it does not know that it is behind.
+/// But its own requests may still reach the leader.
+fn may_lack_entries(server: &Server) -> bool {
+    server.is_behind() || server.cluster_status().leader.is_none()
 }
 
 /// Applies one stream, until the server has caught up or another one leads.
@@ -80,7 +86,7 @@ async fn follow_leader(
     let mut stream = server.pool.open_stream(addr, RpcChannel::Replication, request).await?;
     applier.begin();
     // The source sends heartbeats, so the condition is checked even in an idle cluster.
-    while server.is_behind()
+    while may_lack_entries(server)
         && find_leader() == Some(leader)
         && let Some(frame) = stream.next_within(applier.silence()).await?
     {

@@ -145,3 +145,29 @@ async fn a_server_that_is_behind_judges_by_the_newest_acls_and_changes_nothing()
         agent.stop().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_accepts_no_connection_learns_of_a_revocation() {
+    let (world, network) = World::with_test_network();
+    let s1 = Agent::start(server(&world)).await;
+    let secret = "11111111-2222-3333-4444-555555555555";
+    let put = AclTokenPut::new(AclId(11), Some(SecretId::Open(secret.into())));
+    s1.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
+    let (s2, s3, _) = add_two_voters(&world, &s1).await;
+    let deleted = caller_of_secret(secret);
+    assert!(s3.cluster.snapshot().authorizer(&deleted).is_ok());
+
+    // The restart ends the connections that are open.
+    let config = s3.stop().await;
+    for other in ["s1", "s2"] {
+        network.block_one_way(other, "s3");
+    }
+    let s3 = Agent::start(config).await;
+    s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(11)))).await.unwrap();
+    until("it has a view", || s3.cluster.own_node_snapshot().view().is_some()).await;
+    until("it denies the token", || s3.cluster.snapshot().authorizer(&deleted).is_err()).await;
+    assert!(s3.cluster.replica.snapshot().authorizer(&deleted).is_ok(), "it has not applied that");
+    for agent in [s3, s2, s1] {
+        agent.stop().await;
+    }
+}

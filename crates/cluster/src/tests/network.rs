@@ -87,6 +87,11 @@ impl TestNetwork {
         self.change(|plan| plan.blocked.extend([(one.clone(), other.clone()), (other, one)]));
     }
 
+    /// Makes only the connections that `from` opens to `to` fail.
+    pub fn block_one_way(&self, from: &str, to: &str) {
+        self.change(|plan| _ = plan.blocked.insert((from.to_owned(), to.to_owned())));
+    }
+
     pub fn open(&self, one: &str, other: &str) {
         let among = |pair: &(String, String)| {
             [pair.0.as_str(), pair.1.as_str()] == [one, other]
