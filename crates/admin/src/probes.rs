@@ -108,8 +108,10 @@ pub async fn ready(
             // Its data may be arbitrarily old.
             Gate::Synced if is_open => problem(&parts.context, subject::REMOVED)
                 .or_else(|| problem(&parts.context, OTHER_CLUSTER)),
-            // Gates do not close again, but an agent can lose its name after its start.
-            Gate::Registered if is_open => problem(&parts.context, subject::NAME_CONFLICT),
+            // Gates do not close again, but an agent can lose its name or a right after its start.
+            Gate::Registered if is_open => {
+                problem(&parts.context, subject::NAME_CONFLICT).or_else(|| denial(&parts.context))
+            }
             Gate::Registered if may_be_unregistered => refusal(&parts.context),
             _ if is_open => None,
             // A probe needs no token.
@@ -196,6 +198,11 @@ fn list_unwritten(context: &TaskContext, describe: impl Fn(StatusEntry) -> Strin
 /// Returns why the cluster refuses the agent's name or one of its services, if it does.
 fn refusal(context: &TaskContext) -> Option<String> {
     problem(context, subject::NAME_CONFLICT).or_else(|| problem(context, subject::REGISTRATION))
+}
+
+/// Returns a refusal for lack of rights. One for lack of space must not make every agent unready.
+fn denial(context: &TaskContext) -> Option<String> {
+    problem(context, subject::REGISTRATION).filter(|why| why.starts_with("Permission denied"))
 }
 
 /// Returns the text of a subject's status entry, if it reports a failure.
