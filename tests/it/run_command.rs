@@ -323,6 +323,16 @@ fn an_app_starts_although_it_needs_instances_of_its_own_agent() {
 }
 
 #[test]
+fn an_app_that_lists_itself_starts_with_its_final_file() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let config = "services: [{ name: peer, port: 7000 }]\n\
+                  templates: [{ contents: \"{{ service('peer') | length }}\", destination: peers }]";
+    let mut job = RunProcess::start(&server, config, &["--on-change", "hup"], &["cat", "peers"]);
+    assert_eq!(job.code(), Some(0), "{}", job.read("log"));
+    assert_eq!(job.read("out"), "1");
+}
+
+#[test]
 fn a_job_ends_although_its_agent_has_lost_the_cluster() {
     let mut server = Agent::start(AgentSpec::server("server"));
     let config = "services: [{ name: job }]";

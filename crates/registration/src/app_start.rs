@@ -4,11 +4,19 @@
 //! order to start, such as a database that another process has registered here.
 
 use remora_model::{CheckDef, CheckKind, Folded, Health, Source};
+use remora_state::State;
 
 use super::local_state::{Check, Edit, LocalState, Service};
 
-fn check_id(service: &Service) -> String {
-    format!("agentStarting:{}", service.def.id)
+fn check_id(instance: &str) -> String {
+    format!("agentStarting:{instance}")
+}
+
+/// Returns whether an instance of the service on this node is out of service until its app starts.
+pub fn awaits_app(state: &State, node: &Folded, service: &Folded) -> bool {
+    let mut own =
+        state.instances_on_node(node).filter(|row| Folded::new(&row.def.name) == *service);
+    own.any(|row| state.check(node, &check_id(&row.def.id)).is_some())
 }
 
 /// Returns the edits that take all instances out of service.
@@ -17,7 +25,7 @@ pub(super) fn hold(local: &LocalState) -> Vec<Edit> {
 }
 
 fn starting_check(service: &Service) -> Check {
-    let mut def = CheckDef::new(&check_id(service), "Starting", CheckKind::Static);
+    let mut def = CheckDef::new(&check_id(&service.def.id), "Starting", CheckKind::Static);
     def.service_id = Some(service.def.id.clone());
     Check::new(def, Source::System).with_result(Health::Critical, "The app has not started yet")
 }
@@ -27,7 +35,7 @@ pub(super) fn release(local: &LocalState, name: Option<&Folded>) -> Vec<Edit> {
     local
         .services()
         .filter(|service| name.is_none_or(|name| *name == Folded::new(&service.def.name)))
-        .filter_map(|service| local.check(&check_id(service)))
+        .filter_map(|service| local.check(&check_id(&service.def.id)))
         .filter(|check| check.source == Source::System)
         .map(|check| Edit::RemoveCheck(check.def.id.clone()))
         .collect()

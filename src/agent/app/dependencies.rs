@@ -58,7 +58,7 @@ pub(super) async fn wait(
 }
 
 /// Puts those of the agent's own instances in service without which the app may never start: the
-/// ones that it waits for, and the ones that a blocked file lists, such as a list of peers.
+/// ones that it waits for, and the ones that its files list, such as a list of peers.
 pub(super) async fn release_own(
     listing: &Listing,
     source: &InputSource,
@@ -72,13 +72,27 @@ pub(super) async fn release_own(
     }
     let mut files = source.files.clone();
     loop {
-        for name in source.services_if_blocked() {
+        for name in source.services() {
             listing.release(Some(name)).await;
         }
         if files.changed().await.is_err() {
             return pending().await;
         }
     }
+}
+
+/// Waits until the files have those of the agent's own instances that they list. Otherwise they would
+/// change just after the start, and the app would be restarted, or get a signal before it handles it.
+pub(super) async fn list_own(listing: &Listing, source: &InputSource) {
+    let services = source.services();
+    if !listing.has_instance_of(&services) {
+        return;
+    }
+    for name in &services {
+        listing.release(Some(name.clone())).await;
+    }
+    listing.until_released(&services).await;
+    source.caught_up().await;
 }
 
 /// Returns what is missing while a readiness condition is not met.
