@@ -20,7 +20,7 @@ use super::message::Message;
 use super::metrics::FileMetrics;
 use super::pending_reload::PendingReload;
 use super::progress::{Obstacle, Outdated, Progress};
-use super::reload_action::{self, PidFileHistory};
+use super::reload_action::{self, Occasion, PidFileHistory};
 use super::reload_schedule::ReloadSchedule;
 use super::reload_slots::{self, Slot, SlotError};
 
@@ -65,8 +65,7 @@ struct ChangedFile {
     destination: Arc<Destination>,
     /// That of the destination at the time of the request.
     generation: u64,
-    /// True for the first text since the file was configured, or since the agent has started.
-    is_initial: bool,
+    occasion: Occasion,
     rollback: mpsc::Sender<Rollback>,
     freshness: Freshness,
 }
@@ -126,7 +125,13 @@ impl Reloads {
         let (rollback, rollbacks) = mpsc::channel(1);
         let destination = self.destinations.entry(pending.without_rollback()).or_default().clone();
         let generation = destination.next_generation();
-        let file = ChangedFile { destination, generation, is_initial: true, rollback, freshness };
+        let file = ChangedFile {
+            destination,
+            generation,
+            occasion: Occasion::FirstText,
+            rollback,
+            freshness,
+        };
         ReloadHandle { reload, pending, last_request: 0, file, rollbacks }
     }
 
@@ -177,8 +182,8 @@ pub(super) struct ReloadHandle {
 impl ReloadHandle {
     /// Requests a reload after the file has changed. The mark is removed once the reload has
     /// succeeded.
-    pub(super) fn request(&mut self, is_initial: bool) {
-        self.file.is_initial = is_initial;
+    pub(super) fn request(&mut self, occasion: Occasion) {
+        self.file.occasion = occasion;
         self.file.generation = self.file.destination.next_generation();
         self.reload.changed.lock().insert(self.pending.clone(), self.file.clone());
         self.last_request = self.reload.request();
@@ -335,7 +340,10 @@ impl ReloadTask {
             };
             let delay = backoff.next_delay();
             tracing::warn!(error = %error.message(), retry_in = ?delay, "reload failed");
-            for (pending, file) in changed {
+            for (pending, mut file) in changed {
+                if matches!(error, CommandError::NoPidFile { .. }) {
+                    file.occasion = Occasion::AppWasMissing;
+                }
                 // A request since the run began may be of a newer configuration of the file.
                 self.reload.changed.lock().entry(pending).or_insert(file);
             }
@@ -384,8 +392,9 @@ impl ReloadTask {
         for file in changed.values() {
             locks.push(file.destination.running.lock().await);
         }
-        let is_initial = changed.values().all(|file| file.is_initial);
-        let mut ended = self.act(is_initial).await;
+        let occasion = changed.values().map(|file| file.occasion).max();
+        let occasion = occasion.unwrap_or(Occasion::FirstText);
+        let mut ended = self.act(occasion).await;
         if let Err(error) = &ended
             && spec.rollback
             // No app has rejected the new text.
@@ -393,7 +402,7 @@ impl ReloadTask {
             && roll_back(changed, handled, &error.message()).await
         {
             tracing::warn!(%error, "reload failed: the old files are back");
-            ended = self.act(is_initial).await;
+            ended = self.act(occasion).await;
         }
         let output = ended?;
         let text = match &spec.action {
@@ -405,8 +414,8 @@ impl ReloadTask {
         Ok(())
     }
 
-    async fn act(&self, is_initial: bool) -> Result<String, CommandError> {
-        let ended = reload_action::run(&self.reload.spec, &self.reload.pid_file, is_initial).await;
+    async fn act(&self, occasion: Occasion) -> Result<String, CommandError> {
+        let ended = reload_action::run(&self.reload.spec, &self.reload.pid_file, occasion).await;
         let output = ended.map_err(|error| self.count_failure(error))?;
         self.file_metrics.reloads.inc();
         Ok(output)

@@ -23,12 +23,22 @@ impl PidFileHistory {
     }
 }
 
-/// Runs the action. On success, returns a text for the status board. `is_initial` is true for the
-/// first text of the files, which an app may need before it can start.
+/// Why a file needs its reload. Of several files, the last of these reasons counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Occasion {
+    /// The last run has found no PID file. An app that has started since has read the new text.
+    AppWasMissing,
+    /// The first text since the file was configured, or since the agent has started. An app may need
+    /// it before it can start.
+    FirstText,
+    Change,
+}
+
+/// Runs the action. On success, returns a text for the status board.
 pub(super) async fn run(
     spec: &ReloadSpec,
     history: &PidFileHistory,
-    is_initial: bool,
+    occasion: Occasion,
 ) -> Result<String, CommandError> {
     match &spec.action {
         ReloadAction::Command(argv) => command::run(argv, None, spec.timeout).await,
@@ -36,7 +46,11 @@ pub(super) async fn run(
             // `send` reports any other error than a missing file.
             if pid_file.try_exists().unwrap_or(true) {
                 history.0.store(true, Ordering::Relaxed);
-            } else if !is_initial && !history.0.load(Ordering::Relaxed) {
+                // The app may not handle the signal yet.
+                if occasion == Occasion::AppWasMissing {
+                    return Ok("the app has started with the current files".to_owned());
+                }
+            } else if occasion != Occasion::FirstText && !history.0.load(Ordering::Relaxed) {
                 return Err(CommandError::NoPidFile { path: pid_file.clone() });
             }
             send(*signal, pid_file)

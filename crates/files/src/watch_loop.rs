@@ -26,6 +26,7 @@ use super::metrics::FileMetric;
 use super::progress::{Obstacle, OpenUpdate, Outdated, Progress};
 use super::readiness::Readiness;
 use super::reload::{PendingWrite, ReloadHandle, Rollback};
+use super::reload_action::Occasion;
 use super::renders::Render;
 use super::tried_commands::Untried;
 use super::{command, writers};
@@ -185,8 +186,7 @@ impl Runner {
         let mut overdue =
             self.reload_handle.as_ref().is_some_and(|reload| reload.pending.is_marked());
         let mut pending_write = self.reload_handle.as_ref().map(ReloadHandle::begin_write);
-        // True until the files have been up to date once.
-        let mut is_initial = true;
+        let mut occasion = Occasion::FirstText;
         loop {
             let mark = watch.mark();
             let state = stop.or(self.state(&topics)).await?;
@@ -208,10 +208,12 @@ impl Runner {
             let mark = (report.topics == topics).then_some(mark);
             self.freshness.record_run(report.to_run(&state, mark), needs_reload);
             if let Some(reload_handle) = self.reload_handle.as_mut().filter(|_| needs_reload) {
-                reload_handle.request(is_initial);
+                reload_handle.request(occasion);
                 overdue = false;
             }
-            is_initial &= report.result.outdated().is_some();
+            if report.result.outdated().is_none() {
+                occasion = Occasion::Change;
+            }
             // After the request, so that an agent that is ready has all its reloads pending.
             self.report(&mut last, &report);
             drop(pending_write.take());

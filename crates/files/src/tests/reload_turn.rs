@@ -120,8 +120,9 @@ async fn a_missing_pid_file_fails_a_change_only_if_it_has_never_existed() {
     until("a change fails", || status().0 == Level::Failed).await;
     assert!(status().1.contains("has never found the PID file"), "{:?}", status());
     assert_eq!(world.read("out"), "1", "nothing is rolled back");
-    world.write("pid", "");
-    until("a retry finds the file", || status().1.ends_with("is empty")).await;
+    // An attempt to signal this process would fail.
+    world.write("pid", "0");
+    until("the new app gets no signal", || status().1.starts_with("the app has started")).await;
 
     std::fs::remove_file(world.path("pid")).expect("deleted");
     world.put("k", "2").await;
