@@ -25,6 +25,15 @@ pub(super) fn keep(file: &Path, text: Option<&[u8]>, copy: &Path) -> Result<(), 
     store(file, Some(&had), &text, copy)
 }
 
+/// Removes the permissions that `mode` lacks from a copy, if there is one.
+pub(super) fn restrict(copy: &Path, mode: u32) -> io::Result<()> {
+    let Some(metadata) = fs::symlink_metadata(copy).ok().filter(Metadata::is_file) else {
+        return Ok(());
+    };
+    let had = metadata.mode() & PERMISSION_BITS;
+    if had & mode == had { Ok(()) } else { attributes::set_mode(&File::open(copy)?, had & mode) }
+}
+
 fn store(file: &Path, had: Option<&Metadata>, text: &[u8], copy: &Path) -> Result<(), WriteError> {
     let staged = directory_of(copy).join(stage_name(file, false));
     let written = write(file, had, &staged, text).and_then(|()| fs::rename(&staged, copy));

@@ -254,7 +254,24 @@ pub(super) fn stage(
         return Err(WriteError::NoDirectory { path: directory.to_owned() });
     }
     let required = RequiredAttributes { former, ..RequiredAttributes::find(&spec.attributes)? };
-    atomic_write::stage(&spec.destination, text, required, scratch_dir)
+    let staged = atomic_write::stage(&spec.destination, text, required, scratch_dir)?;
+    if staged.is_none() && spec.backup {
+        restrict_backup(spec);
+    }
+    Ok(staged)
+}
+
+fn backup_path(spec: &TemplateSpec) -> PathBuf {
+    spec.destination.with_added_extension("bak")
+}
+
+/// Takes the rights from the backup that the configured mode lacks, because it holds the same secrets.
+fn restrict_backup(spec: &TemplateSpec) {
+    let Some(mode) = spec.attributes.mode else { return };
+    let path = backup_path(spec);
+    if let Err(error) = old_text::restrict(&path, mode) {
+        tracing::warn!(file = %path.display(), %error, "cannot restrict the mode of a backup");
+    }
 }
 
 pub(super) fn commit(
@@ -265,7 +282,8 @@ pub(super) fn commit(
 ) -> WriteOutcome {
     let prepare = || {
         if spec.backup {
-            old_text::keep(&spec.destination, None, &spec.destination.with_added_extension("bak"))?;
+            old_text::keep(&spec.destination, None, &backup_path(spec))?;
+            restrict_backup(spec);
         }
         pending_reload.map_or(Ok(()), |reload| reload.mark(last_text))
     };

@@ -146,6 +146,23 @@ async fn a_backup_has_the_text_and_mode_from_before() {
 }
 
 #[tokio::test]
+async fn a_stricter_mode_also_protects_the_backup() {
+    for text in ["old", "new"] {
+        let world = World::new();
+        for name in ["out", "out.bak"] {
+            world.write(name, "old");
+            fs::set_permissions(world.path(name), fs::Permissions::from_mode(0o644))
+                .expect("a mode");
+        }
+        let mut template = world.template(text, "out");
+        (template.backup, template.attributes.mode) = (true, Some(0o600));
+        world.start(vec![template], vec![]);
+        world.rendered().await;
+        assert_eq!(fs::metadata(world.path("out.bak")).expect("a backup").mode() & 0o777, 0o600);
+    }
+}
+
+#[tokio::test]
 async fn a_directory_is_made_only_where_that_is_wanted() {
     let world = World::new();
     let mut template = world.template("text", "not/there");
