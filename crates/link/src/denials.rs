@@ -65,7 +65,7 @@ impl Denials {
                 items.insert(Item::Node(view.node.def.name.clone()));
             }
             if items.is_empty() {
-                items.insert(Item::Service(spelling.clone()));
+                items.extend([Item::Service(spelling.clone()), Item::NodesOf(spelling.clone())]);
                 items.extend(denied.map(|denied| denied.item.clone()));
             }
             missing.insert(name, items);
@@ -122,6 +122,7 @@ impl Denials {
         let (name, denied) = self.denied.first_key_value()?;
         let subject = match &denied.item {
             Item::Service(service) => format!("the service {service:.64}"),
+            Item::NodesOf(service) => format!("the nodes of the service {service:.64}"),
             Item::Node(node) => format!("the node {node:.64} of the service {:.64}", name.as_str()),
         };
         let others = match self.denied.len() - 1 {

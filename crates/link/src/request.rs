@@ -54,14 +54,24 @@ pub async fn get(
     target: &str,
     limit: Duration,
 ) -> Result<Response, LinkError> {
-    let mut request = Request::new(Bytes::new());
-    // With `dc`, an agent of the wrong datacenter refuses.
-    *request.uri_mut() = format!("{target}&dc={}", config.name).parse().unwrap_or_default();
-    let response = send(config, server, request, limit).await?;
+    let response = get_any(config, server, target, limit).await?;
     if matches!(response.head.status, StatusCode::OK | StatusCode::GONE) {
         return Ok(response);
     }
     Err(response.rejection())
+}
+
+/// Like [`get`], but returns the response whatever its status.
+pub async fn get_any(
+    config: &LinkConfig,
+    server: &dyn RemoteServer,
+    target: &str,
+    limit: Duration,
+) -> Result<Response, LinkError> {
+    let mut request = Request::new(Bytes::new());
+    // With `dc`, an agent of the wrong datacenter refuses.
+    *request.uri_mut() = format!("{target}&dc={}", config.name).parse().unwrap_or_default();
+    send(config, server, request, limit).await
 }
 
 /// Sends a question in JSON, and returns the response whatever its status.

@@ -1,7 +1,7 @@
 //! Asks another datacenter what the link's token may read.
 //!
 //! A catalog omits what the token may not read. Consul before 1.11 does not say so, and no header says
-//! which rows are missing. So only this question tells a denied service from one without instances.
+//! which rows are missing. So only further questions tell a denied service from one without instances.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,9 +12,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use remora_state::LinkError;
-use remora_state::LinkErrorKind::Invalid;
 
-use crate::request::{self, error};
+use crate::request::{self, Response};
 use crate::{LinkConfig, RemoteServer};
 
 /// Consul's maximum for one request.
@@ -22,6 +21,7 @@ const MAX_QUESTIONS: usize = 64;
 /// Consul repeats each question in its response.
 const MAX_RESPONSE: usize = 128 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(10);
+const FILTERED: &str = "x-consul-results-filtered-by-acls";
 const ACLS_DISABLED: &str = "ACL support disabled";
 
 /// A resource of the ACL rules, and a name in the spelling of its row.
@@ -29,6 +29,8 @@ const ACLS_DISABLED: &str = "ACL support disabled";
 pub enum Item {
     Service(Arc<str>),
     Node(Arc<str>),
+    /// The nodes of a service, whose names only the other side knows.
+    NodesOf(Arc<str>),
 }
 
 /// Each product has its own route for the question.
@@ -56,11 +58,7 @@ impl Dialect {
         }
     }
 
-    fn question(self, item: &Item) -> Value {
-        let (resource, name) = match item {
-            Item::Service(name) => ("service", &**name),
-            Item::Node(name) => ("node", &**name),
-        };
+    fn question(self, resource: &str, name: &str) -> Value {
         match self {
             Dialect::Consul => json!({ "Resource": resource, "Segment": name, "Access": "read" }),
             Dialect::Remora => json!({ "resource": resource, "name": name, "level": "read" }),
@@ -70,7 +68,7 @@ impl Dialect {
 
 /// Returns the items that the token may not read. `is_remora` is false if the product is unknown.
 ///
-/// An address without either route, such as a proxy that passes on only the catalog, denies nothing.
+/// A server that refuses a question, such as a proxy that passes on only the catalog, denies nothing.
 /// Otherwise each service that really has no instance would stop such a link.
 pub async fn find_denied(
     config: &LinkConfig,
@@ -78,48 +76,79 @@ pub async fn find_denied(
     is_remora: bool,
     items: &BTreeSet<Item>,
 ) -> Result<BTreeSet<Item>, LinkError> {
+    let (mut denied, mut named) = (BTreeSet::new(), Vec::new());
+    for item in items {
+        match item {
+            Item::Service(name) => named.push((item, "service", &**name)),
+            Item::Node(name) => named.push((item, "node", &**name)),
+            Item::NodesOf(service) => {
+                if hides_instances(config, server, service).await? {
+                    denied.insert(item.clone());
+                }
+            }
+        }
+    }
     let dialects: &[Dialect] =
         if is_remora { &[Dialect::Remora] } else { &[Dialect::Consul, Dialect::Remora] };
     for dialect in dialects {
-        if let Some(denied) = ask(config, server, *dialect, items).await? {
-            return Ok(denied);
+        if let Some(lacking) = ask(config, server, *dialect, &named).await? {
+            denied.extend(lacking);
+            break;
         }
     }
-    Ok(BTreeSet::new())
+    Ok(denied)
 }
 
-/// Returns `None` if the server lacks the route.
+/// Returns whether the server says that it omits instances of the service.
+async fn hides_instances(
+    config: &LinkConfig,
+    server: &dyn RemoteServer,
+    service: &str,
+) -> Result<bool, LinkError> {
+    let target = format!("/v1/catalog/service/{service}?stale");
+    let response = request::get_any(config, server, &target, TIMEOUT).await?;
+    check_available(&response)?;
+    Ok(response.head.headers.get(FILTERED).is_some_and(|value| value == "true"))
+}
+
+/// Fails if the status is that of an outage, after which the question will get an answer.
+fn check_available(response: &Response) -> Result<(), LinkError> {
+    match response.head.status {
+        StatusCode::TOO_MANY_REQUESTS
+        | StatusCode::INTERNAL_SERVER_ERROR
+        | StatusCode::BAD_GATEWAY
+        | StatusCode::SERVICE_UNAVAILABLE
+        | StatusCode::GATEWAY_TIMEOUT => Err(response.rejection()),
+        _ => Ok(()),
+    }
+}
+
+/// Asks for items, each with its resource and name. Returns `None` if the server has no such route.
 async fn ask(
     config: &LinkConfig,
     server: &dyn RemoteServer,
     dialect: Dialect,
-    items: &BTreeSet<Item>,
-) -> Result<Option<BTreeSet<Item>>, LinkError> {
-    let route = dialect.route();
-    let mut denied = BTreeSet::new();
-    for batch in Vec::from_iter(items).chunks(MAX_QUESTIONS) {
-        let questions: Value = batch.iter().map(|item| dialect.question(item)).collect();
-        let response = request::post(config, server, route, questions.to_string(), TIMEOUT).await?;
-        match response.head.status {
-            StatusCode::OK => {}
-            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED => return Ok(None),
-            _ => {
-                let why = response.rejection();
-                if why.text.ends_with(ACLS_DISABLED) {
-                    return Ok(Some(denied));
-                }
-                return Err(error(why.kind, &format!("{route}: {}", why.text)));
-            }
+    items: &[(&Item, &str, &str)],
+) -> Result<Option<Vec<Item>>, LinkError> {
+    let mut denied = Vec::new();
+    for batch in items.chunks(MAX_QUESTIONS) {
+        let questions: Value =
+            batch.iter().map(|(_, resource, name)| dialect.question(resource, name)).collect();
+        let response =
+            request::post(config, server, dialect.route(), questions.to_string(), TIMEOUT).await?;
+        if response.rejection().text.ends_with(ACLS_DISABLED) {
+            return Ok(Some(denied));
         }
+        check_available(&response)?;
         let body = response.plain(MAX_RESPONSE).unwrap_or_default();
         let verdicts = serde_json::from_slice::<Vec<Verdict>>(&body).ok();
         let Some(verdicts) = verdicts.filter(|verdicts| verdicts.len() == batch.len()) else {
-            return Err(error(Invalid, &format!("{route}: the response is not a list of rights")));
+            return Ok(None);
         };
-        for (item, verdict) in batch.iter().zip(verdicts) {
+        for ((item, ..), verdict) in batch.iter().zip(verdicts) {
             let (Verdict::Remora(allow) | Verdict::Consul { allow }) = verdict;
             if !allow {
-                denied.insert(Item::clone(item));
+                denied.push(Item::clone(item));
             }
         }
     }

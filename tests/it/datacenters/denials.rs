@@ -79,6 +79,23 @@ fn a_service_that_a_remora_denies_is_not_absent() {
 }
 
 #[test]
+fn a_service_on_denied_nodes_is_not_absent_for_a_new_link() {
+    let (remote, manager) = secured_remote();
+    let (policy, token) = prepare_remote(&manager);
+    let rules = json!({ "Name": "link", "Rules": r#"service_prefix "" { policy = "read" }"# });
+    put(&manager, &format!("/v1/acl/policy/{policy}"), rules);
+    let file = remote.path("link-token");
+    fs::write(&file, token).unwrap();
+    let settings = format!("services: [db, empty], token_file: {}", file.display());
+    let local =
+        Agent::start(AgentSpec::server("local").with(&link_to(remote.spec.loopback, &settings)));
+    let get = |path: &str| local.client().get(path).unwrap();
+    wait_until("the denial", || get("/status").text().contains("the nodes of the service db"));
+    assert_eq!(get("/v1/health/service/db?dc=dc2").status, 500);
+    assert_eq!(get("/v1/health/service/empty?dc=dc2").json(), json!([]));
+}
+
+#[test]
 #[ignore = "needs Consul"]
 fn a_service_that_consul_filters_is_not_absent() {
     let consul = Setup::new();
