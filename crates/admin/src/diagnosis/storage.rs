@@ -76,8 +76,8 @@ fn outdated_backup(status: &AgentStatus) -> Option<Problem> {
     if !status.backup_outdated {
         return None;
     }
-    let summary = "the last one is from before the rotation of the agents' CA, so it cannot \
-                   continue this cluster";
+    let summary = "none is recorded since the rotation of the agents' CA, and one from before the \
+                   rotation cannot continue this cluster";
     Some(Problem {
         advice: "Save a new backup with `remora snapshot save`.".to_owned(),
         ..Problem::new(Level::Warning, Kind::Cluster, "backup", summary.to_owned())

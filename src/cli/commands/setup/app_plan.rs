@@ -71,6 +71,10 @@ impl Description {
                 && group.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)),
             "--group {group:?}: expected the name or number of one group"
         );
+        ensure!(
+            group != "remora",
+            "--group remora: its members may use the control socket, so specify the app's own group"
+        );
         // Root reads every file, and the agent must not join its group.
         if group == "root" || group.parse::<u32>() == Ok(0) {
             return Ok((None, mode.or(Some("0600"))));
@@ -302,6 +306,7 @@ mod tests {
             ("keys: [a/], group: root", Some("/600")),
             ("keys: [a/], group: 0", Some("/600")),
             ("keys: [a/], group: 'a,sudo'", None),
+            ("keys: [a/], group: remora", None),
             ("keys: [a/], mode: rw", None),
         ] {
             let app = format!("{{ service: web, template: ['t:/etc/web/a'], {settings} }}");

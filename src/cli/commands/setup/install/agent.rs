@@ -15,7 +15,7 @@ use super::{files, system};
 use crate::cli::commands::ready::require_ready;
 use crate::cli::connection::{CONTROL_SOCKET, open_control_socket};
 
-const UNIT: &str = "remora";
+pub(super) const UNIT: &str = "remora";
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an edge may deny a service: a new join token or policy takes a moment to apply.
 const DENIAL_TIMEOUT: Duration = Duration::from_secs(10);

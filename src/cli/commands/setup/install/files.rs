@@ -93,7 +93,7 @@ pub(super) fn copy() -> Result<()> {
     for file in sources()? {
         let mut install = system::command("install", ["-D", "--compare", "-g", USER]);
         if SECRETS.iter().any(|secret| Path::new(secret) == file.as_path()) {
-            install.args(["-o", USER, "-m", secrets::MODE]);
+            install.args(["-o", &secrets::owner()?, "-m", secrets::MODE]);
         } else {
             install.args(["--backup=numbered", "-m", "0640"]);
         }

@@ -9,9 +9,21 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use super::super::CONFIG;
+use super::agent::UNIT;
 use super::{ETC, SECRETS, USER, system};
 
 pub(super) const MODE: &str = "0400";
+
+/// Returns the user as whom the agent runs, which a drop-in of the unit may have changed.
+pub(super) fn owner() -> Result<String> {
+    let mut show = system::command("systemctl", ["show", "--value", "--property", "User", UNIT]);
+    let output = show.output().context("cannot run systemctl")?;
+    // Without a user, the agent runs as root, which reads every file.
+    Ok(match String::from_utf8_lossy(&output.stdout).trim() {
+        "" => USER.to_owned(),
+        user => user.to_owned(),
+    })
+}
 
 /// Gives the agent's user the secrets that its group can read, and deletes the numbered copies that
 /// earlier installers have kept. This covers the secrets that an administrator has installed.
@@ -24,6 +36,7 @@ pub(super) fn protect() -> Result<()> {
             secrets.insert(path.clone());
         }
     }
+    let owner = owner()?;
     for secret in secrets.iter().filter(|secret| secret.exists()) {
         // A file of another group is shared on purpose. `find` follows no link.
         let mut find = system::command("find", [secret]);
@@ -39,7 +52,7 @@ pub(super) fn protect() -> Result<()> {
             "-perm",
             "/040",
         ]);
-        find.args(["-exec", "chown", USER, "{}", "+", "-exec", "chmod", MODE, "{}", "+"]);
+        find.args(["-exec", "chown", &owner, "{}", "+", "-exec", "chmod", MODE, "{}", "+"]);
         system::check(&mut find)?;
     }
     let entries = fs::read_dir(ETC).into_iter().flatten().flatten();
