@@ -5,6 +5,7 @@ pub(super) mod add_server;
 pub(super) mod app;
 mod app_plan;
 mod cluster_dir;
+mod config_edit;
 pub(super) mod init;
 pub(super) mod install;
 pub(super) mod rotate_token;

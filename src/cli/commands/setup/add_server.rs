@@ -13,7 +13,7 @@ use remora_model::{Feature, Role, TokenId};
 
 use super::cluster_dir::{CA_KEY, ClusterDir};
 use super::init::{ADMIN, MANAGEMENT_TOKEN, Server};
-use super::{CONFIG, JOIN_TOKEN, install_commands, read, write, write_installer};
+use super::{CONFIG, JOIN_TOKEN, config_edit, install_commands, read, write, write_installer};
 use crate::cli::Result;
 use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
@@ -62,6 +62,19 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     set_addresses(&mut config, server, own.is_none(), addresses)
         .context("cluster.join is not a list")?;
 
+    // Before the first change, because a config may be in a form that cannot be edited.
+    let text = edit_config(own.map_or(&source, |(path, _)| path), &config)?;
+    let address = format!("{}:8300", server.url_host());
+    let mut updated = Vec::new();
+    for (other, config) in configs.iter().filter(|(other, _)| *other != target) {
+        if members.iter().any(|member| config["node"] == *member.name)
+            && let Some(config) = add_peer(config, &address, members.len())
+        {
+            let host = host_of(&config).context("the config has no `node`")?;
+            updated.push((other, edit_config(other, &config)?, install_commands(other, host)));
+        }
+    }
+
     let node = config["node"].as_str().context("the config has no `node`")?.to_lowercase();
     let earlier = find_earlier_tokens(&api, &configs, &target, &node).await?;
     let token = create_token(&api, &node).await?;
@@ -70,17 +83,9 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     write(&target, JOIN_TOKEN, format!("{token}\n"))?;
     write_installer(&target)?;
-    write(&target, CONFIG, serde_saphyr::to_string(&config).context(CONFIG)?)?;
-    let address = format!("{}:8300", server.url_host());
-    let mut updated = Vec::new();
-    for (other, config) in configs.iter().filter(|(other, _)| *other != target) {
-        if members.iter().any(|member| config["node"] == *member.name)
-            && let Some(config) = add_peer(config, &address, members.len())
-        {
-            write(other, CONFIG, serde_saphyr::to_string(&config).context(CONFIG)?)?;
-            let host = host_of(&config).context("the config has no `node`")?;
-            updated.push((other, install_commands(other, host)));
-        }
+    write(&target, CONFIG, text)?;
+    for (other, text, _) in &updated {
+        write(other, CONFIG, text)?;
     }
     let admin = dir.join(ADMIN);
     if let Ok(env) = read(&admin.join("env")) {
@@ -97,13 +102,19 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     let install = install_commands(&target, &server.address());
     output::print(&format!("wrote {}. Install it:\n{install}", target.display()))?;
-    for (other, install) in updated {
+    for (other, _, install) in updated {
         let other = other.display();
         output::print(&format!(
             "added {address} to the config in {other}. Then install that again:\n{install}"
         ))?;
     }
     Ok(())
+}
+
+/// Returns the text of the config in `dir`, with the settings of `wanted`.
+fn edit_config(dir: &Path, wanted: &Value) -> anyhow::Result<String> {
+    let path = dir.join(CONFIG);
+    config_edit::apply(&path, &read(&path)?, wanted)
 }
 
 fn token_name(node: &str) -> String {
