@@ -82,7 +82,11 @@ pub(super) fn kept_settings(transition: &Transition) -> impl Iterator<Item = Str
 /// Says so if the cluster keeps ACLs or users that differ from those of the backup.
 pub(super) fn kept_access(transition: &Transition) -> Option<String> {
     let Transition { before, after, backup } = transition;
-    let is_kept = after.has_same_access(before) && !before.has_same_access(backup);
+    // By content, because the rows that a restore has written have new indexes.
+    let differs = access(before, backup)
+        .iter()
+        .any(|it| it.added.count + it.changed.count + it.removed.count > 0);
+    let is_kept = differs && after.has_same_access(before);
     let text = "tokens, policies, roles and etcd's users: --with-access restores them too";
     is_kept.then(|| text.to_owned())
 }
@@ -123,7 +127,11 @@ fn compare<'a, Id: Ord, Content: PartialEq, Rows: Iterator<Item = (Id, String, C
     changes
 }
 
-pub(super) fn besides_keys(before: &State, after: &State) -> [DataChanges; 10] {
+pub(super) fn besides_keys(before: &State, after: &State) -> impl Iterator<Item = DataChanges> {
+    catalog(before, after).into_iter().chain(access(before, after))
+}
+
+fn catalog(before: &State, after: &State) -> [DataChanges; 3] {
     let both = [before, after];
     [
         compare("services", both, |state| {
@@ -147,6 +155,12 @@ pub(super) fn besides_keys(before: &State, after: &State) -> [DataChanges; 10] {
                 (row.def.id, name, &row.def)
             })
         }),
+    ]
+}
+
+fn access(before: &State, after: &State) -> [DataChanges; 7] {
+    let both = [before, after];
+    [
         compare("tokens", both, |state| {
             let tokens = state.acl().tokens();
             tokens.map(|it| (it.accessor, token_label(it), (it.digest, &it.links, &it.roles)))
