@@ -212,16 +212,19 @@ fn the_clients_of_an_open_etcd_are_named_if_remora_denies_them() {
     run_ok(&open, "remora kv put still open");
 
     // Only a second restore of etcd's users can undo a revocation.
-    let restore = format!("remora snapshot restore {} --user root:pw", file.display());
     run_ok(&agent, &format!("{old} --user root:pw user add eve:pw"));
     run_ok(&agent, &format!("{old} --user root:pw snapshot save closed.db"));
-    run_ok(&open, &format!("remora snapshot restore {}", file.display()));
+    let restore = format!("remora snapshot restore {}", file.display());
     run_ok(&open, &restore);
-    run_ok(&open, "remora user delete eve --user root:pw");
-    assert_fails(&open, &restore, "--with-access");
-    assert!(!run_ok(&open, "remora user list --user root:pw").contains("eve"));
-    run_ok(&open, &format!("{restore} --with-access"));
-    assert!(run_ok(&open, "remora user list --user root:pw").contains("eve"));
+    let as_root = |command: &str| format!("REMORA_USER=root REMORA_PASSWORD=pw {command}");
+    run_ok(&open, &as_root(&restore));
+    let etcdctl = format!("etcdctl --endpoints {} --user root:pw user", open.spec.loopback.http());
+    let has_eve = || run_ok(&open, &format!("{etcdctl} list")).contains("eve");
+    run_ok(&open, &format!("{etcdctl} delete eve"));
+    assert_fails(&open, &as_root(&restore), "--with-access");
+    assert!(!has_eve());
+    run_ok(&open, &as_root(&format!("{restore} --with-access")));
+    assert!(has_eve());
 }
 
 #[test]

@@ -82,7 +82,10 @@ fn a_service_that_a_remora_denies_is_not_absent() {
 fn a_service_on_denied_nodes_is_not_absent_for_a_new_link() {
     let (remote, manager) = secured_remote();
     let (policy, token) = prepare_remote(&manager);
-    let rules = json!({ "Name": "link", "Rules": r#"service_prefix "" { policy = "read" }"# });
+    let rules = format!(
+        r#"{NODES} node "vm" {{ policy = "deny" }} service_prefix "" {{ policy = "read" }}"#
+    );
+    let rules = json!({ "Name": "link", "Rules": rules });
     put(&manager, &format!("/v1/acl/policy/{policy}"), rules);
     let file = remote.path("link-token");
     fs::write(&file, token).unwrap();

@@ -135,7 +135,7 @@ fn reject(status: u16, text: &'static str) -> Result<Response<Body>, CallError> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_an_answer_or_the_lack_of_acls_tells_the_rights() {
+async fn only_an_outage_fails_the_question_about_rights() {
     let _budget = BUDGET.lock().await;
     let items = BTreeSet::from([Item::Service("db".into()), Item::Node("vm".into())]);
     let cases: [(Script, Option<usize>); 8] = [
@@ -143,9 +143,9 @@ async fn only_an_answer_or_the_lack_of_acls_tells_the_rights() {
         (|| ok("[false,false]"), Some(2)),
         (|| reject(401, "ACL support disabled"), Some(0)),
         (|| reject(404, ""), Some(0)),
-        (|| reject(403, "ACL not found"), None),
+        (|| reject(403, "the proxy passes only GET"), Some(0)),
         (|| reject(500, "No cluster leader"), None),
-        (|| ok("[true]"), None),
+        (|| ok("<html>"), Some(0)),
         (|| Err(CallError::Lost("closed".into())), None),
     ];
     for (case, (script, expected)) in cases.into_iter().enumerate() {
