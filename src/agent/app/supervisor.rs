@@ -80,8 +80,9 @@ impl<'s> Supervisor<'s> {
             command::log_withheld(spec, &self.inputs.keys);
             self.foreground.signals.add_job_control()?;
         }
-        for step in &spec.before {
-            let text = format!("the command waits for {}", step.command.0.join(" "));
+        for (number, step) in (1..).zip(&spec.before) {
+            // Not its command line, which may have a password: the status goes to the servers too.
+            let text = format!("the command waits for step {number} of `before`");
             self.set_status(Level::Warning, &text);
             match self.run_step(step).await? {
                 Termination::Exited(0) => {}
