@@ -325,9 +325,11 @@ impl ReloadTask {
             changed.values().for_each(|file| file.freshness.end_reload(failure.clone()));
             if let Some(message) = failure {
                 let detail = message.detail(&[]);
+                // The app may only be late, as when the host boots.
+                let is_missing = matches!(ended, Err(CommandError::NoPidFile { .. }));
                 self.status_board.set_with_detail(
                     &self.subject,
-                    Level::Failed,
+                    if is_missing { Level::Warning } else { Level::Failed },
                     message.to_string(),
                     detail,
                 );

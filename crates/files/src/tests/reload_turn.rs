@@ -117,7 +117,7 @@ async fn a_missing_pid_file_fails_a_change_only_if_it_has_never_existed() {
     until("the app may wait for its first text", || status().1.ends_with("does not exist")).await;
 
     world.put("k", "1").await;
-    until("a change fails", || status().0 == Level::Failed).await;
+    until("a change fails", || status().0 == Level::Warning).await;
     assert!(status().1.contains("has never found the PID file"), "{:?}", status());
     assert_eq!(world.read("out"), "1", "nothing is rolled back");
     // An attempt to signal this process would fail.
