@@ -53,11 +53,12 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// Takes the group and mode of the arguments, unless the app's file has either.
+    /// Takes the group and mode of the arguments, unless the app's file has its own.
     pub fn with_access_of(mut self, arguments: &Description) -> Description {
-        if self.group.is_none() && self.mode.is_none() {
+        // A file's group implies its mode.
+        if self.group.is_none() {
             self.group.clone_from(&arguments.group);
-            self.mode.clone_from(&arguments.mode);
+            self.mode = self.mode.or_else(|| arguments.mode.clone());
         }
         self
     }
@@ -324,6 +325,21 @@ mod tests {
             reader,
         ];
         assert_eq!(access_of(&apps).unwrap(), "Id(1)/640 Id(2)/640");
+    }
+
+    #[test]
+    fn the_arguments_give_what_an_apps_file_lacks() {
+        let parse =
+            |text| remora_config::parse_as::<Description>(Path::new("app.yaml"), text).unwrap();
+        let arguments = parse("{ group: web, mode: '0644' }");
+        for (file, group, mode) in [
+            ("{}", "web", "0644"),
+            ("{ mode: '0440' }", "web", "0440"),
+            ("{ group: db }", "db", "0640"),
+        ] {
+            let app = parse(file).with_access_of(&arguments);
+            assert_eq!(app.access().unwrap(), (Some(group), Some(mode)), "{file}");
+        }
     }
 
     #[test]
