@@ -176,12 +176,18 @@ impl Previous {
     /// Undoes the writes of new templates: a broken file could keep its app from starting. A failure
     /// is printed, and must not stop the rest of the rollback.
     pub(super) fn revert_destinations(&self) {
-        let extract = |archive| system::as_agent(["tar", "-xPpf", "-"]).stdin(archive).status();
+        let access = read(&self.0.join(ACCESS)).unwrap_or_default();
+        let files = access.lines().filter_map(|line| line.splitn(3, ':').nth(2));
+        let _ = system::as_agent(["chmod", "-f", "u+w", "--"]).args(files).output();
+        // In place, because a new file would belong to the agent, and no longer to its app.
+        let extract = |archive| {
+            system::as_agent(["tar", "--overwrite", "-xPpf", "-"]).stdin(archive).status()
+        };
         let _: io::Result<_> = File::open(self.0.join(REPLACED)).and_then(extract);
         let new = read(&self.0.join(NEW_DESTINATIONS)).unwrap_or_default();
         let _ = system::as_agent(["rm", "-f", "--"]).args(new.lines()).status();
         // A config without a group or mode would keep those of the failed one.
-        for line in read(&self.0.join(ACCESS)).unwrap_or_default().lines() {
+        for line in access.lines() {
             let fields: Vec<&str> = line.splitn(3, ':').collect();
             if let [group, mode, file] = fields[..]
                 && describe_access(Path::new(file)).is_some_and(|current| current != line)
