@@ -304,7 +304,7 @@ fn an_instance_without_a_check_is_listed_only_once_its_app_has_started() {
     app.wait_for_output("migrates\n");
     let count = |path: &str| server.client().get(path).unwrap().json().as_array().unwrap().len();
     assert_eq!(count("/v1/health/service/web"), 1);
-    let status = server.client().get("/status").unwrap().text();
+    let status = server.client().at(&app.http()).get("/status").unwrap().text();
     assert!(status.contains("step 1 of `before`") && !status.contains("migrates"), "{status}");
     fs::write(app.path("migrated"), "").unwrap();
     eventually("it is listed", TIMEOUT, || {
