@@ -97,6 +97,11 @@ has_access www-data:600
 fails 'privileged group sudo' share --group sudo
 on $host '[ "$(id -Gn remora | grep -cwE "root|sudo")" = 0 ]'
 
+# A failed installation leaves a file with the app that owns it.
+on $host 'echo own >/etc/web/own; chown www-data:remora /etc/web/own; chmod 0660 /etc/web/own'
+fails 'previous config is back$' share --group www-data --template color.j2:/etc/web/own
+on $host '[ "$(stat -c %U:%G:%a /etc/web/own)" = www-data:remora:660 ]; grep own /etc/web/own'
+
 # Nothing depends on the installer's umask, and a file under /run returns after a boot.
 remora app web:8080/ --keys web/ --group 1500 --template color.j2:/run/remora/web/a/color
 scp -r app-web $host:
@@ -119,6 +124,16 @@ echo 'templates: [{ contents: "{{ 1 // 0 }}", destination: /etc/web/broken }]' >
 fails 'previous config is back$' deploy app-rotated $host
 ssh $host cat /etc/remora/join-token | cmp - app-web/join-token
 on $host '[ "$(find /etc/remora* -name "join-token*")" = /etc/remora/join-token ]'
+
+# The secrets belong to the user of the unit.
+run_as() {
+    on $host "mkdir -p /etc/systemd/system/remora.service.d; systemctl stop remora
+        printf '[Service]\nUser=$1\n' >/etc/systemd/system/remora.service.d/user.conf; systemctl daemon-reload"
+    deploy app-web $host
+    [ "$(ssh $host stat -c %U:%a /etc/remora/join-token)" = "$1:400" ]
+}
+run_as www-data
+run_as remora
 
 # Rights are withdrawn only with --yes.
 fails '- key_prefix "web/"' remora app web:8080/
