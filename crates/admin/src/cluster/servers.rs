@@ -145,7 +145,9 @@ pub(super) async fn list_exclusions(parts: AdminState) -> Result<Json<Vec<Exclud
 pub(super) async fn undo_revoke(parts: AdminState, Path(node): Path<String>) -> Result<Json<()>> {
     parts.cluster.require_server()?;
     let name = Folded::new(&node);
-    if !parts.cluster.read(Consistency::Linearizable).await?.is_excluded(&name) {
+    let state = parts.cluster.read(Consistency::Linearizable).await?;
+    let stops_rotation = state.token_of_removed_server().is_some_and(|(server, _)| *server == name);
+    if !state.is_excluded(&name) && !stops_rotation {
         return Err(ApiError::NotFound(format!("no removed agent is called {node}")));
     }
     parts.cluster.decide(Command::Name(NameCommand::Readmit(name))).await?;

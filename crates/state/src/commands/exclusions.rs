@@ -39,7 +39,7 @@ pub(super) fn exclude_name(change_set: &mut ChangeSet<'_>, name: &NodeName) -> D
         join_tokens::put_former_server(change_set, name.clone(), id, token);
     }
     // Repeating an exclusion needs no room, and must not evict another one.
-    readmit(change_set, &name);
+    lift(change_set, &name);
     put(change_set, name, None);
     Ok(Outcome::Done)
 }
@@ -50,16 +50,27 @@ fn put(change_set: &mut ChangeSet<'_>, name: Folded, server: Option<NodeId>) {
         let oldest = exclusions.iter().min_by_key(|(_, row)| row.index);
         let oldest = oldest.map(|(name, _)| name.clone());
         if let Some(oldest) = oldest {
-            readmit(change_set, &oldest);
+            lift(change_set, &oldest);
         }
     }
     let row = Exclusion { index: change_set.index(), server };
     change_set.push(Change::Name(NameChange::Exclusion(name, Some(row))));
 }
 
-pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
+fn lift(change_set: &mut ChangeSet<'_>, name: &Folded) {
     if change_set.state().is_excluded(name) {
         change_set.push(Change::Name(NameChange::Exclusion(name.clone(), None)));
+    }
+}
+
+/// Admits a name again. The operator thereby trusts its host, so that stops no rotation any more.
+pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
+    lift(change_set, name);
+    let base = change_set.base();
+    let token = base.names.former_servers.get(name).and_then(|(_, token)| base.token(*token));
+    if base.supports(Feature::ServerTokens) && token.is_some_and(|row| base.admits_any_server(row))
+    {
+        change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
     }
     Outcome::Done
 }
@@ -77,18 +88,23 @@ impl State {
     /// Returns a removed server that may hold a join token which admits servers under any name, and
     /// that token. Only servers know this.
     pub fn token_of_removed_server(&self) -> Option<(&Folded, TokenId)> {
-        self.names.exclusions.iter().find_map(|(name, row)| {
-            let was_server = row.server.is_some() || self.names.former_servers.contains_key(name);
-            let token = self.token(self.token_of_former_server(name).filter(|_| was_server)?)?;
+        // A server that was removed below `Feature::ServerTokens` may have only its exclusion.
+        let excluded = self.names.exclusions.iter().filter(|(_, row)| row.server.is_some());
+        let mut names = self.names.former_servers.keys().chain(excluded.map(|(name, _)| name));
+        names.find_map(|name| {
+            let token = self.token(self.token_of_former_server(name)?)?;
             self.admits_any_server(token).then_some((name, token.def.id))
         })
     }
 
     /// Returns the token that a former server of this name has. Any of them may have the shared one.
     fn token_of_former_server(&self, name: &Folded) -> Option<TokenId> {
-        let is_shared = |id: &TokenId| self.token(*id).is_some_and(TokenRow::is_shared_offline);
-        let own = self.names.former_servers.get(name).map(|(_, token)| *token);
-        own.or(self.identity.founding.filter(is_shared))
+        self.names.former_servers.get(name).map(|(_, token)| *token).or(self.shared_token())
+    }
+
+    /// Returns the server token of `remora join-token --offline`, unless that is retired.
+    pub(super) fn shared_token(&self) -> Option<TokenId> {
+        self.identity.founding.filter(|id| self.token(*id).is_some_and(TokenRow::is_shared_offline))
     }
 
     fn admits_any_server(&self, token: &TokenRow) -> bool {

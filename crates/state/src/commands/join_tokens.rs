@@ -149,8 +149,10 @@ pub(super) fn put_named(
 pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
     let base = change_set.base();
     let Some(server) = base.member(id).filter(|member| member.role == Role::Server) else { return };
-    let token = base.token_of(id).and_then(|token| base.token(token));
-    let token = token.filter(|row| !row.is_shared_offline());
+    // The first server has not joined. A shared token needs no row for a return, but for a rotation.
+    let token = base.token_of(id).or(base.shared_token()).and_then(|token| base.token(token));
+    let token =
+        token.filter(|row| !row.is_shared_offline() || base.supports(Feature::ServerTokens));
     let Some(token) = token.filter(|_| base.supports(Feature::ReturningServers)) else { return };
     put_former_server(change_set, server.name.folded(), id, token.def.id);
 }

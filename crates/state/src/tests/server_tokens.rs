@@ -170,3 +170,19 @@ fn only_the_members_at_a_rotation_can_return_after_it() {
     add(&mut store, ADDED + 2, "n3");
     assert!(joins(&mut store, "n3", Role::Server, ADDED + 2));
 }
+
+#[test]
+fn every_former_server_with_a_shared_token_is_reported_until_it_is_back_or_trusted() {
+    let mut store = TestStore::founded();
+    assert!(joins(&mut store, "n2", Role::Server, 1) && joins(&mut store, "n3", Role::Server, 1));
+    let first = founder().name.to_string();
+    for name in [first.as_str(), "n2"] {
+        lose(&mut store, name);
+        assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new(name), TokenId(1))));
+        assert!(joins(&mut store, name, Role::Server, 1));
+        assert_eq!(store.state.token_of_removed_server(), None);
+    }
+    lose(&mut store, "n2");
+    run(&mut store, Command::Name(NameCommand::Readmit(Folded::new("n2"))));
+    assert_eq!(store.state.token_of_removed_server(), None);
+}
