@@ -78,6 +78,11 @@ impl Denials {
         self.answered.as_ref().is_some_and(|(asked, at)| asked == missing && now < *at + ANSWER_TTL)
     }
 
+    /// Returns the rights that the token lacked at the last answer.
+    pub fn lacking(&self) -> BTreeSet<Item> {
+        self.denied.values().map(|denied| denied.item.clone()).collect()
+    }
+
     /// Records which of the rights in `missing` the token lacks.
     pub fn record(&mut self, missing: Missing, lacking: &BTreeSet<Item>, now: Instant) {
         let before = std::mem::take(&mut self.denied);

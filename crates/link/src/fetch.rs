@@ -147,7 +147,7 @@ impl Reader<'_> {
                 let text = "the response has only changes, but none were requested";
                 return Err(error(Invalid, text));
             }
-            if !self.add_denials(server, origin.is_some(), denials, &mut catalog).await? {
+            if !self.add_denials(server, origin.is_some(), denials, &mut catalog).await {
                 (index, cursor) = (0, None);
                 continue;
             }
@@ -219,15 +219,17 @@ impl Reader<'_> {
         is_remora: bool,
         denials: &mut Denials,
         catalog: &mut Catalog,
-    ) -> Result<bool, LinkError> {
+    ) -> bool {
         let (config, stored) = (&self.link.config, (self.stored)());
         let missing = denials.find_missing(config, &stored, catalog);
         if !denials.is_answered(&missing, Instant::now()) {
             let items: BTreeSet<_> = missing.values().flatten().cloned().collect();
-            let lacking = find_denied(config, server, is_remora, &items).await?;
+            // A proxy may fail these questions for ever, and the other services must stay current.
+            let lacking = find_denied(config, server, is_remora, &items).await;
+            let lacking = lacking.unwrap_or_else(|_| denials.lacking());
             denials.record(missing, &lacking, Instant::now());
         }
-        Ok(denials.apply(catalog, &stored, config.max_stale, Instant::now()))
+        denials.apply(catalog, &stored, config.max_stale, Instant::now())
     }
 
     /// Hands the catalog to the writer, and returns whether that has stored all of it.

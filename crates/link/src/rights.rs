@@ -69,7 +69,6 @@ impl Dialect {
 /// Returns the items that the token may not read. `is_remora` is false if the product is unknown.
 ///
 /// A server that refuses a question, such as a proxy that passes on only the catalog, denies nothing.
-/// Otherwise each service that really has no instance would stop such a link.
 pub async fn find_denied(
     config: &LinkConfig,
     server: &dyn RemoteServer,
