@@ -323,10 +323,10 @@ impl ReloadTask {
             let error = ended.as_ref().err().map(CommandError::message);
             let failure = error.map(|error| error.map(|why| format!("reload failed: {why}")));
             changed.values().for_each(|file| file.freshness.end_reload(failure.clone()));
+            // The app may only be late, as when the host boots.
+            let is_missing = matches!(ended, Err(CommandError::NoPidFile { .. }));
             if let Some(message) = failure {
                 let detail = message.detail(&[]);
-                // The app may only be late, as when the host boots.
-                let is_missing = matches!(ended, Err(CommandError::NoPidFile { .. }));
                 self.status_board.set_with_detail(
                     &self.subject,
                     if is_missing { Level::Warning } else { Level::Failed },
@@ -343,13 +343,17 @@ impl ReloadTask {
             let delay = backoff.next_delay();
             tracing::warn!(error = %error.message(), retry_in = ?delay, "reload failed");
             for (pending, mut file) in changed {
-                if matches!(error, CommandError::NoPidFile { .. }) {
+                if is_missing {
                     file.occasion = Occasion::AppWasMissing;
                 }
                 // A request since the run began may be of a newer configuration of the file.
                 self.reload.changed.lock().entry(pending).or_insert(file);
             }
-            if timeout(delay, demand.wait_for(|demand| demand.files == 0)).await.is_ok() {
+            // A further change must find out at once that the app is still missing. Otherwise the
+            // retry would signal an app that has just started.
+            let ends_delay = |it: &Demand| it.files == 0 || is_missing && it.requests > handled;
+            let _ = timeout(delay, demand.wait_for(ends_delay)).await;
+            if demand.borrow().files == 0 {
                 // The marks stay, so the next start runs the reload.
                 return;
             }
