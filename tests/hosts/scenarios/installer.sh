@@ -130,9 +130,10 @@ run_as() {
     on $host "mkdir -p /etc/systemd/system/remora.service.d; systemctl stop remora
         printf '[Service]\nUser=$1\n' >/etc/systemd/system/remora.service.d/user.conf; systemctl daemon-reload"
     deploy app-web $host
-    [ "$(ssh $host stat -c %U:%a /etc/remora/join-token)" = "$1:400" ]
+    [ "$(ssh $host stat -c %U:%a /etc/remora/join-token)" = "${1:-root}:400" ]
 }
 run_as www-data
+run_as ''
 run_as remora
 
 # Rights are withdrawn only with --yes.

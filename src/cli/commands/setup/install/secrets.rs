@@ -18,9 +18,9 @@ pub(super) const MODE: &str = "0400";
 pub(super) fn owner() -> Result<String> {
     let mut show = system::command("systemctl", ["show", "--value", "--property", "User", UNIT]);
     let output = show.output().context("cannot run systemctl")?;
-    // Without a user, the agent runs as root, which reads every file.
+    // The unit takes the capability from root with which it would read the files of others.
     Ok(match String::from_utf8_lossy(&output.stdout).trim() {
-        "" => USER.to_owned(),
+        "" => "root".to_owned(),
         user => user.to_owned(),
     })
 }
