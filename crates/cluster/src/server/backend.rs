@@ -311,6 +311,14 @@ impl Server {
         self.probes.lock().leader_after(status.term).or(status.leader)
     }
 
+    /// Like [`Server::leader`], or else the leader of this server's term that only others know. A
+    /// server that accepts no connection learns a term from the replies to its votes, but no leader.
+    pub(super) fn reported_leader(&self) -> Option<NodeId> {
+        let status = self.raft.status();
+        let reported = self.probes.lock().leader_after(status.term.saturating_sub(1));
+        self.leader(&status).or(reported)
+    }
+
     /// Returns once requests go to another leader, or Raft has ended.
     async fn until_replaced(&self, leader: NodeId) {
         let mut status = self.raft.watch_status();

@@ -79,7 +79,7 @@ async fn follow_leader(
     server: &Server,
     applier: &mut StreamApplier,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let find_leader = || server.leader(&server.raft.status()).filter(|id| *id != server.id());
+    let find_leader = || server.reported_leader().filter(|id| *id != server.id());
     let Some(leader) = find_leader() else { return Ok(()) };
     let Some(addr) = server.peer_addresses.addr(leader) else { return Ok(()) };
     let request = applier.options.request_after(applier.state()).encode();

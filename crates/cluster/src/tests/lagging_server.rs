@@ -12,6 +12,7 @@ use remora_state::{CatalogOp, Command, NodeDef, Outcome};
 
 use super::edge_policies::{relay_and_edge, server, set_rules};
 use super::world::{Agent, World, until};
+use crate::AdminRequest;
 use crate::membership::login::{AuthenticatedCaller, caller_of_secret};
 use crate::peer::delivery::Recipient;
 use crate::peer::export::ExportError;
@@ -163,8 +164,13 @@ async fn a_server_that_accepts_no_connection_learns_of_a_revocation() {
         network.block_one_way(other, "s3");
     }
     let s3 = Agent::start(config).await;
-    s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(11)))).await.unwrap();
     until("it has a view", || s3.cluster.own_node_snapshot().view().is_some()).await;
+    // It hears of the new term, but never from its leader.
+    let successor = s2.cluster.cluster_status().id;
+    s1.cluster.admin_request(AdminRequest::TransferLeader(Some(successor))).await.unwrap();
+    let term = |agent: &Agent| agent.cluster.cluster_status().term;
+    until("it has the new term", || term(&s3) == term(&s2)).await;
+    s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(11)))).await.unwrap();
     until("it denies the token", || s3.cluster.snapshot().authorizer(&deleted).is_err()).await;
     assert!(s3.cluster.replica.snapshot().authorizer(&deleted).is_ok(), "it has not applied that");
     for agent in [s3, s2, s1] {
