@@ -114,7 +114,7 @@ remora app --file web.yaml
 deploy app-web $host
 
 # An edge may not register a service that its policies lack.
-fails 'may not register.*previous config is back$' \
+fails 'does not allow the service "db".*previous config is back$' \
     on $host 'sed -i "s/^\( *\)\(- \)\?name: web$/\1\2name: db/" app-web/remora.yaml; app-web/install --remove web'
 
 # A failed installation puts the replaced secret back.
