@@ -91,7 +91,7 @@ impl PeerService {
     }
 
     fn serves_clients(&self) -> bool {
-        self.server().is_ok_and(|server| !server.is_behind())
+        self.server().is_ok_and(|server| !server.is_outdated())
             && self.client_service.get().is_some_and(|(_, until)| !until.has_begun())
     }
 
@@ -142,7 +142,7 @@ impl PeerService {
                 | PeerRequest::Login { .. }
                 | PeerRequest::JwtLogin(_)
         );
-        let is_behind = needs_state && self.server().is_ok_and(|server| server.is_behind());
+        let is_behind = needs_state && self.server().is_ok_and(|server| server.is_outdated());
         is_behind.then_some("this server has fallen behind the others")
     }
 

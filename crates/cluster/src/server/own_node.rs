@@ -16,7 +16,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::time::sleep;
 
 use remora_lifecycle::memory;
-use remora_replica::Writer;
+use remora_replica::{Replica, Writer};
 use remora_rpc::RpcChannel;
 use remora_state::{Command, Extent, LEVEL, Outcome, State};
 
@@ -33,6 +33,12 @@ impl Server {
     pub fn own_node_snapshot(&self) -> Arc<State> {
         let (state, view) = (self.replica.snapshot(), self.own_node.snapshot());
         if view.applied().index > state.applied().index { view } else { state }
+    }
+
+    /// Returns whether this server knows that it lacks entries, from the leader's calls or its view.
+    pub fn is_outdated(&self) -> bool {
+        let index = |replica: &Replica| replica.snapshot().applied().index;
+        self.is_behind() || index(&self.own_node) > index(&self.replica)
     }
 
     /// Proposes a change of this server's node, and waits until [`Server::own_node_snapshot`] has it.

@@ -173,6 +173,7 @@ async fn a_server_that_accepts_no_connection_learns_of_a_revocation() {
     s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(11)))).await.unwrap();
     until("it denies the token", || s3.cluster.snapshot().authorizer(&deleted).is_err()).await;
     assert!(s3.cluster.replica.snapshot().authorizer(&deleted).is_ok(), "it has not applied that");
+    assert!(s3.cluster.backend_slot.server().unwrap().is_outdated());
     for agent in [s3, s2, s1] {
         agent.stop().await;
     }
