@@ -328,3 +328,22 @@ fn a_command_with_several_addresses_survives_the_loss_of_any_server() {
         run_ok(&cluster.servers[2], &format!("remora status --json --http-addr {addresses}"));
     assert_has(&status, &[r#""node": "server-2""#]);
 }
+
+#[test]
+fn after_a_recovery_only_the_keys_of_a_newer_backup_need_no_consent() {
+    let mut server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
+    run_ok(&server, "remora acl bootstrap > management");
+    server.stop();
+    run_ok(&server, "cp -a data earlier");
+    server.start_again();
+    let change = "remora acl policy create --name later --rules ''; remora kv put a 1";
+    run_ok(&server, &as_admin(&format!("{change}; remora snapshot save backup")));
+    server.stop();
+    run_ok(&server, "rm -r data; mv earlier data; remora recover --data-dir data --yes");
+    server.start_again();
+    let refusal =
+        run_ok(&server, &as_admin("if remora snapshot restore backup 2>&1; then false; fi"));
+    assert!(refusal.contains("--with-access"), "{refusal}");
+    run_ok(&server, &as_admin("remora snapshot restore --keys-only backup; remora kv get a"));
+    assert!(!run_ok(&server, &as_admin("remora acl policy list")).contains("later"));
+}

@@ -13,13 +13,12 @@ use http::StatusCode;
 use serde::Deserialize;
 
 use remora_admin_api::RestoredKeys;
-use remora_cluster::RestoreOptions;
 use remora_cluster::{AuthenticatedCaller, Cluster};
 use remora_model::{Revision, limits};
 use remora_state::{Command, ConsulTxnOp, KeyOp, KeyPut, OpError, Outcome};
 
 use super::differences::{self, KeyChange, KeyChanges};
-use super::upload::Transition;
+use super::upload::{KEYS_ALONE, Transition};
 use super::{Limiter, admit};
 use crate::cluster::{ApiError, Result};
 use crate::{AdminState, json};
@@ -44,15 +43,14 @@ pub async fn restore(
 ) -> Result<Response> {
     let permit = admit(&parts, limiter)?;
     let since = since.unwrap_or_else(|| parts.cluster.snapshot().revision());
-    let plan =
-        Transition::with_upload(&parts, body, RestoreOptions::default(), move |transition| {
-            let mut changes = differences::keys(&transition, Some(&prefix));
-            let differing = changes.len();
-            // No summary has announced the loss of a later write.
-            changes.retain(|key, _| transition.before.key_changed(key) <= since);
-            let skipped = (differing - changes.len()) as u64;
-            Ok((permit, skipped, plan(changes)))
-        });
+    let plan = Transition::with_upload(&parts, body, KEYS_ALONE, move |transition| {
+        let mut changes = differences::keys(&transition, Some(&prefix));
+        let differing = changes.len();
+        // No summary has announced the loss of a later write.
+        changes.retain(|key, _| transition.before.key_changed(key) <= since);
+        let skipped = (differing - changes.len()) as u64;
+        Ok((permit, skipped, plan(changes)))
+    });
     let (_permit, skipped, transactions) = plan.await?;
     let mut result = RestoredKeys { skipped, ..RestoredKeys::default() };
     for ops in transactions {

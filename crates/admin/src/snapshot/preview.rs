@@ -12,7 +12,7 @@ use remora_admin_api::{KeyRead, RestoreSummary};
 use remora_cluster::RestoreOptions;
 use remora_model::NodeId;
 
-use super::upload::Transition;
+use super::upload::{KEYS_ALONE, Transition};
 use super::{Limiter, admit, affected, credentials, differences};
 use crate::cluster::{ApiError, Result};
 use crate::survey::{Scheduler, key_reads};
@@ -44,6 +44,7 @@ pub async fn show(
         with_access: is_set(&params.with_access),
         allow_open: is_set(&params.allow_open),
     };
+    let options = if is_full_restore { options } else { KEYS_ALONE };
     let summary = Transition::with_upload(&parts, body, options, move |transition| {
         // The work continues if the client disconnects, and so must the limit on it.
         let _permit = permit;

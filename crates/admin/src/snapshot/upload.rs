@@ -17,6 +17,11 @@ use remora_state::{AccessAfterRestore, BackupReader, Safeguards, State};
 use crate::AdminParts;
 use crate::cluster::{ApiError, Result};
 
+/// For a restore of keys alone. It takes nothing else from the result, so a difference in access
+/// control is no reason to refuse it.
+pub(super) const KEYS_ALONE: RestoreOptions =
+    RestoreOptions { with_access: true, allow_open: false };
+
 /// The bytes of a backup that are decoded between two samples of the memory.
 const BATCH: usize = 256 * 1024;
 
