@@ -326,11 +326,18 @@ fn an_app_starts_although_it_needs_instances_of_its_own_agent() {
 #[test]
 fn an_app_that_lists_itself_starts_with_its_final_file() {
     let server = Agent::start(AgentSpec::server("server"));
-    let config = "services: [{ name: peer, port: 7000 }]\n\
-                  templates: [{ contents: \"{{ service('peer') | length }}\", destination: peers }]";
-    let mut job = RunProcess::start(&server, config, &["--on-change", "hup"], &["cat", "peers"]);
-    assert_eq!(job.code(), Some(0), "{}", job.read("log"));
-    assert_eq!(job.read("out"), "1");
+    let of_all =
+        "{% for s in services() if s.name == 'all' %}{{ service(s.name) | length }}{% endfor %}";
+    for (name, text) in [("peer", "{{ service('peer') | length }}"), ("all", of_all)] {
+        let config = format!(
+            "services: [{{ name: {name}, port: 7000 }}]\n\
+             templates: [{{ contents: \"{text}\", destination: peers }}]"
+        );
+        let mut job =
+            RunProcess::start(&server, &config, &["--on-change", "hup"], &["cat", "peers"]);
+        assert_eq!(job.code(), Some(0), "{}", job.read("log"));
+        assert_eq!(job.read("out"), "1");
+    }
 }
 
 #[test]

@@ -84,6 +84,11 @@ pub(super) async fn release_own(
 /// Waits until the files have those of the agent's own instances that they list. Otherwise they would
 /// change just after the start, and the app would be restarted, or get a signal before it handles it.
 pub(super) async fn list_own(listing: &Listing, source: &InputSource) {
+    if listing.is_empty() {
+        return;
+    }
+    // A template that lists all services reads the agent's own only after their registration.
+    source.caught_up().await;
     let services = source.services();
     if !listing.has_instance_of(&services) {
         return;
