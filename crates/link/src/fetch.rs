@@ -21,7 +21,7 @@ use crate::decode::Catalog;
 use crate::denials::Denials;
 use crate::diff::lost_service;
 use crate::request::{self, Response, error};
-use crate::rights::find_denied;
+use crate::rights::{Item, find_denied, is_filtered};
 use crate::{CLUSTER_HEADER, CURSOR_HEADER, Link, LinkConfig, RemoteServer};
 
 /// The route of Consul's web UI. No other returns nodes, instances and checks at one index.
@@ -138,6 +138,7 @@ impl Reader<'_> {
                 response.number(CURSOR_HEADER).filter(|_| losses.allows_cursor(Instant::now()));
             transfer = response.transfer;
             let origin = response.number(CLUSTER_HEADER).map(|id| id.to_string());
+            let is_filtered = is_filtered(&response);
             let begun = Instant::now();
             let catalog = self.decode(response, origin.as_deref()).await;
             let decoding = begun.elapsed() * PAUSE_FACTOR;
@@ -147,7 +148,8 @@ impl Reader<'_> {
                 let text = "the response has only changes, but none were requested";
                 return Err(error(Invalid, text));
             }
-            if !self.add_denials(server, origin.is_some(), denials, &mut catalog).await {
+            if !self.add_denials(server, origin.is_some(), is_filtered, denials, &mut catalog).await
+            {
                 (index, cursor) = (0, None);
                 continue;
             }
@@ -217,16 +219,21 @@ impl Reader<'_> {
         &self,
         server: &dyn RemoteServer,
         is_remora: bool,
+        is_filtered: bool,
         denials: &mut Denials,
         catalog: &mut Catalog,
     ) -> bool {
         let (config, stored) = (&self.link.config, (self.stored)());
         let missing = denials.find_missing(config, &stored, catalog);
         if !denials.is_answered(&missing, Instant::now()) {
-            let items: BTreeSet<_> = missing.values().flatten().cloned().collect();
+            let mut items: BTreeSet<_> = missing.values().flatten().cloned().collect();
+            // Each of these takes a request, which is of no use if the catalog omits nothing.
+            let before = denials.lacking();
+            items
+                .retain(|it| is_filtered || before.contains(it) || !matches!(it, Item::NodesOf(_)));
             // A proxy may fail these questions for ever, and the other services must stay current.
             let lacking = find_denied(config, server, is_remora, &items).await;
-            let lacking = lacking.unwrap_or_else(|_| denials.lacking());
+            let lacking = lacking.unwrap_or(before);
             denials.record(missing, &lacking, Instant::now());
         }
         denials.apply(catalog, &stored, config.max_stale, Instant::now())

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,6 +19,8 @@ use crate::{LinkConfig, RemoteServer};
 
 /// Consul's maximum for one request.
 const MAX_QUESTIONS: usize = 64;
+/// Concurrent lookups of services. The catalog waits for all of them.
+const MAX_LOOKUPS: usize = 16;
 /// Consul repeats each question in its response.
 const MAX_RESPONSE: usize = 128 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,15 +78,19 @@ pub async fn find_denied(
     is_remora: bool,
     items: &BTreeSet<Item>,
 ) -> Result<BTreeSet<Item>, LinkError> {
-    let (mut denied, mut named) = (BTreeSet::new(), Vec::new());
+    let (mut denied, mut named, mut unnamed) = (BTreeSet::new(), Vec::new(), Vec::new());
     for item in items {
         match item {
             Item::Service(name) => named.push((item, "service", &**name)),
             Item::Node(name) => named.push((item, "node", &**name)),
-            Item::NodesOf(service) => {
-                if hides_instances(config, server, service).await? {
-                    denied.insert(item.clone());
-                }
+            Item::NodesOf(service) => unnamed.push((item, &**service)),
+        }
+    }
+    for batch in unnamed.chunks(MAX_LOOKUPS) {
+        let lookups = batch.iter().map(|(_, service)| hides_instances(config, server, service));
+        for ((item, _), is_hidden) in batch.iter().zip(try_join_all(lookups).await?) {
+            if is_hidden {
+                denied.insert(Item::clone(item));
             }
         }
     }
@@ -98,6 +105,11 @@ pub async fn find_denied(
     Ok(denied)
 }
 
+/// Returns whether the response says that it omits what the token may not read.
+pub fn is_filtered(response: &Response) -> bool {
+    response.head.headers.get(FILTERED).is_some_and(|value| value == "true")
+}
+
 /// Returns whether the server says that it omits instances of the service.
 async fn hides_instances(
     config: &LinkConfig,
@@ -107,7 +119,7 @@ async fn hides_instances(
     let target = format!("/v1/catalog/service/{service}?stale");
     let response = request::get_any(config, server, &target, TIMEOUT).await?;
     check_available(&response)?;
-    Ok(response.head.headers.get(FILTERED).is_some_and(|value| value == "true"))
+    Ok(is_filtered(&response))
 }
 
 /// Fails if the status is that of an outage, after which the question will get an answer.
