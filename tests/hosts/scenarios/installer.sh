@@ -128,7 +128,7 @@ on $host '[ "$(find /etc/remora* -name "join-token*")" = /etc/remora/join-token 
 # The secrets belong to the user of the unit.
 run_as() {
     on $host "mkdir -p /etc/systemd/system/remora.service.d; systemctl stop remora
-        printf '[Service]\nUser=$1\n' >/etc/systemd/system/remora.service.d/user.conf; systemctl daemon-reload"
+        printf '[Service]\nUser=$1\nSupplementaryGroups=remora\n' >/etc/systemd/system/remora.service.d/user.conf; systemctl daemon-reload"
     deploy app-web $host
     [ "$(ssh $host stat -c %U:%a /etc/remora/join-token)" = "${1:-root}:400" ]
 }
