@@ -135,6 +135,7 @@ run_as() {
 run_as www-data
 run_as ''
 run_as remora
+on $host 'rm -r /etc/systemd/system/remora.service.d; systemctl daemon-reload'
 
 # Rights are withdrawn only with --yes.
 fails '- key_prefix "web/"' remora app web:8080/

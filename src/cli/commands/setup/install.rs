@@ -3,6 +3,7 @@
 //! Nothing is changed before all checks have passed. If the agent then fails with the new files, one
 //! that was running gets its previous files back. An interrupted run is completed by the next one.
 
+mod access;
 mod agent;
 mod checks;
 mod config;
@@ -158,7 +159,10 @@ async fn roll_back(
     }
     // The agent may have written them again. Stopping it first would close its upstreams' sockets.
     previous.revert_destinations();
-    let remaining = match (Previous::discard(), agent.await_outcome().await) {
+    let access = previous.access();
+    let (discarded, outcome) = (Previous::discard(), agent.await_outcome().await);
+    access.iter().for_each(|file| file.restore(matches!(outcome, Outcome::Ready)));
+    let remaining = match (discarded, outcome) {
         (Err(error), _) => format!(", but: {error:#}"),
         (_, Outcome::Pending(why) | Outcome::Failed(why)) => format!(", but: {why}"),
         (_, Outcome::Ready | Outcome::Bootstrapping) => String::new(),

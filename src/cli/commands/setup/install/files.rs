@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
 use super::super::{CONFIG, DIRECTORIES, TEMPLATES, read};
+use super::access::FileAccess;
 use super::config::HostConfig;
 use super::{ETC, SECRETS, USER, secrets, system};
 
@@ -22,7 +23,7 @@ const SCRATCH: &str = "/etc/remora.previous.partial";
 const NEW_DESTINATIONS: &str = ".new-destinations";
 /// In the copy: the files that new templates replace.
 const REPLACED: &str = ".replaced.tar";
-/// In the copy: a line `GROUP:MODE:PATH` for each destination that existed.
+/// In the copy: the [`FileAccess`] of each destination that existed, in JSON.
 const ACCESS: &str = ".access";
 
 /// Returns the files to install. The config is last, so that it never refers to a missing file.
@@ -106,12 +107,6 @@ pub(super) fn copy() -> Result<()> {
     Ok(())
 }
 
-/// Returns a file's line for `ACCESS`.
-fn describe_access(file: &Path) -> Option<String> {
-    let metadata = file.metadata().ok()?;
-    Some(format!("{}:{:o}:{}", metadata.gid(), metadata.mode() & 0o7777, file.display()))
-}
-
 /// A copy of the files with which the agent was running.
 pub(super) struct Previous(&'static Path);
 
@@ -129,9 +124,8 @@ impl Previous {
             config.destinations().into_iter().partition(|file| file.exists());
         let new: String = new.iter().map(|file| format!("{}\n", file.display())).collect();
         fs::write(copy.join(NEW_DESTINATIONS), new).context(SCRATCH)?;
-        let access: Vec<String> =
-            existing.iter().filter_map(|file| describe_access(file)).collect();
-        fs::write(copy.join(ACCESS), access.join("\n")).context(SCRATCH)?;
+        let access: Vec<_> = existing.iter().filter_map(|file| FileAccess::of(file)).collect();
+        fs::write(copy.join(ACCESS), serde_json::to_vec(&access)?).context(SCRATCH)?;
 
         // A template that stays renders its file again after a rollback. A new one does not.
         let replaced = &existing - &installed.destinations();
@@ -176,8 +170,8 @@ impl Previous {
     /// Undoes the writes of new templates: a broken file could keep its app from starting. A failure
     /// is printed, and must not stop the rest of the rollback.
     pub(super) fn revert_destinations(&self) {
-        let access = read(&self.0.join(ACCESS)).unwrap_or_default();
-        let files = access.lines().filter_map(|line| line.splitn(3, ':').nth(2));
+        let access = self.access();
+        let files = access.iter().map(|file| &file.path);
         let _ = system::as_agent(["chmod", "-f", "u+w", "--"]).args(files).output();
         // In place, because a new file would belong to the agent, and no longer to its app.
         let extract = |archive| {
@@ -186,16 +180,12 @@ impl Previous {
         let _: io::Result<_> = File::open(self.0.join(REPLACED)).and_then(extract);
         let new = read(&self.0.join(NEW_DESTINATIONS)).unwrap_or_default();
         let _ = system::as_agent(["rm", "-f", "--"]).args(new.lines()).status();
-        // A config without a group or mode would keep those of the failed one.
-        for line in access.lines() {
-            let fields: Vec<&str> = line.splitn(3, ':').collect();
-            if let [group, mode, file] = fields[..]
-                && describe_access(Path::new(file)).is_some_and(|current| current != line)
-            {
-                let _ = system::as_agent(["chgrp", "--", group, file]).status();
-                let _ = system::as_agent(["chmod", "--", mode, file]).status();
-            }
-        }
+        access.iter().for_each(|file| file.restore(false));
+    }
+
+    pub(super) fn access(&self) -> Vec<FileAccess> {
+        let bytes = fs::read(self.0.join(ACCESS)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
     /// Deletes the copy that an interrupted run has left with replaced secrets.
