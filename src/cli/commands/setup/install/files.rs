@@ -91,13 +91,15 @@ pub(super) fn copy() -> Result<()> {
     if SECRETS.iter().map(Path::new).any(|secret| secret.exists() && !is_installed(secret)) {
         require_restart()?;
     }
+    let owner = secrets::owner()?;
     for file in sources()? {
         let mut install = system::command("install", ["-D", "--compare", "-g", USER]);
-        if SECRETS.iter().any(|secret| Path::new(secret) == file.as_path()) {
-            install.args(["-o", &secrets::owner()?, "-m", secrets::MODE]);
-        } else {
-            install.args(["--backup=numbered", "-m", "0640"]);
-        }
+        let is_secret = SECRETS.iter().any(|secret| Path::new(secret) == file.as_path());
+        match &owner {
+            Some(owner) if is_secret => install.args(["-o", owner, "-m", secrets::MODE]),
+            None if is_secret => install.args(["-m", "0640"]),
+            _ => install.args(["--backup=numbered", "-m", "0640"]),
+        };
         let target = Path::new(ETC).join(&file);
         system::check(install.arg("--").args([&file, &target]))?;
         // The secrets must survive a power loss once the agent has used them.

@@ -15,14 +15,16 @@ use super::{ETC, SECRETS, USER, system};
 pub(super) const MODE: &str = "0400";
 
 /// Returns the user as whom the agent runs, which a drop-in of the unit may have changed.
-pub(super) fn owner() -> Result<String> {
+/// Returns `None` for a dynamic user, which can own no file, and reads the secrets by its group.
+pub(super) fn owner() -> Result<Option<String>> {
     let mut show = system::command("systemctl", ["show", "--value", "--property", "User", UNIT]);
     let output = show.output().context("cannot run systemctl")?;
     // The unit takes the capability from root with which it would read the files of others.
-    Ok(match String::from_utf8_lossy(&output.stdout).trim() {
+    let user = match String::from_utf8_lossy(&output.stdout).trim() {
         "" => "root".to_owned(),
         user => user.to_owned(),
-    })
+    };
+    Ok(system::succeeds("getent", ["-s", "files", "passwd", "--", &user]).then_some(user))
 }
 
 /// Gives the agent's user the secrets that its group can read, and deletes the numbered copies that
@@ -38,6 +40,7 @@ pub(super) fn protect() -> Result<()> {
     }
     let owner = owner()?;
     for secret in secrets.iter().filter(|secret| secret.exists()) {
+        let Some(owner) = &owner else { break };
         // A file of another group is shared on purpose. `find` follows no link.
         let mut find = system::command("find", [secret]);
         find.args([
@@ -52,7 +55,7 @@ pub(super) fn protect() -> Result<()> {
             "-perm",
             "/040",
         ]);
-        find.args(["-exec", "chown", &owner, "{}", "+", "-exec", "chmod", MODE, "{}", "+"]);
+        find.args(["-exec", "chown", owner, "{}", "+", "-exec", "chmod", MODE, "{}", "+"]);
         system::check(&mut find)?;
     }
     let entries = fs::read_dir(ETC).into_iter().flatten().flatten();
