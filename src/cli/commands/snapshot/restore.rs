@@ -237,7 +237,11 @@ async fn attempt_restore(
     };
     let changes = match preview(api, args, upload).await {
         // In a disaster, the lack of a summary must not prevent the restore of everything.
-        Err(failure) if args.key_prefix().is_none() => {
+        // But only the summary tells whether etcd's snapshot revives a user.
+        Err(failure)
+            if args.key_prefix().is_none()
+                && (upload.etcd.is_none() || args.access() != RestoreAccess::Keep) =>
+        {
             let why = error_message(&failure.error);
             note!("remora: warning: cannot show what the restore changes: {why}");
             None
