@@ -68,6 +68,8 @@ pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome 
     lift(change_set, name);
     let base = change_set.base();
     let token = base.names.former_servers.get(name).and_then(|(_, token)| base.token(*token));
+    // With a spent token, the server needs that row for its return.
+    let token = token.filter(|row| !row.is_spent(change_set.stamp()));
     if base.supports(Feature::ServerTokens) && token.is_some_and(|row| base.admits_any_server(row))
     {
         change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
