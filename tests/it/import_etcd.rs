@@ -215,12 +215,15 @@ fn the_clients_of_an_open_etcd_are_named_if_remora_denies_them() {
     run_ok(&agent, &format!("{old} --user root:pw user add eve:pw"));
     run_ok(&agent, &format!("{old} --user root:pw snapshot save closed.db"));
     let restore = format!("remora snapshot restore {}", file.display());
+    run_ok(&open, "remora snapshot save before.snap");
     run_ok(&open, &restore);
     let as_root = |command: &str| format!("REMORA_USER=root REMORA_PASSWORD=pw {command}");
     run_ok(&open, &as_root(&restore));
     let etcdctl = format!("etcdctl --endpoints {} --user root:pw user", open.spec.loopback.http());
     let has_eve = || run_ok(&open, &format!("{etcdctl} list")).contains("eve");
     run_ok(&open, &format!("{etcdctl} delete eve"));
+    assert_fails(&open, &as_root(&restore), "(user eve): add --with-access");
+    run_ok(&open, &as_root("remora snapshot restore before.snap"));
     assert_fails(&open, &as_root(&restore), "--with-access");
     assert!(!has_eve());
     run_ok(&open, &as_root(&format!("{restore} --with-access")));

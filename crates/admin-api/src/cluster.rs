@@ -135,6 +135,8 @@ pub struct RestoreResponse {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct ImportParams {
     pub force: bool,
+    /// With `force`, also bring back the users and roles of an earlier import.
+    pub with_access: bool,
     pub dry_run: bool,
     /// The data is from a file, so etcd may have gone further.
     pub stale: bool,

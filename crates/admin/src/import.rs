@@ -29,15 +29,16 @@ pub async fn etcd(
     request: Request<Body>,
 ) -> Result<Response> {
     let _permit = admit(&parts, limiter)?;
-    let Some(ImportParams { force, dry_run, stale, source }) = parse_params(request.uri().query())
+    let Some(ImportParams { force, with_access, dry_run, stale, source }) =
+        parse_params(request.uri().query())
     else {
-        let text = "the parameters are `force`, `dry_run` and `stale`, each alone or true or false, \
-                    and the number `source`";
+        let text = "the parameters are `force`, `with_access`, `dry_run` and `stale`, each alone or \
+                    true or false, and the number `source`";
         return Err(ApiError::Request(text.to_owned()));
     };
     let max = parts.cluster.snapshot().size_limits().backup;
     let data = receive(request.into_body(), max).await?;
-    let options = ImportOptions { force, stale, source };
+    let options = ImportOptions { force, with_access, stale, source };
     let result = if dry_run {
         parts.cluster.preview_import(&data, options).await
     } else {
@@ -82,6 +83,7 @@ fn parse_params(query: Option<&str>) -> Option<ImportParams> {
         let (name, value) = pair.split_once('=').unwrap_or((pair, "true"));
         match name {
             "force" => options.force = value.parse().ok()?,
+            "with_access" => options.with_access = value.parse().ok()?,
             "dry_run" => options.dry_run = value.parse().ok()?,
             "stale" => options.stale = value.parse().ok()?,
             "source" => options.source = value.parse().ok()?,

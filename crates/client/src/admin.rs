@@ -207,11 +207,13 @@ impl Client {
         params: ImportParams,
         on_progress: impl Fn(usize) + Send + 'static,
     ) -> Result<ImportSummary> {
-        let ImportParams { force, dry_run, stale, source } = params;
+        let ImportParams { force, with_access, dry_run, stale, source } = params;
         // Earlier releases reject these with any value.
         let source = if source == 0 { String::new() } else { format!("&source={source}") };
         let stale = if stale { "&stale" } else { "" };
-        let path = format!("/admin/import/etcd?force={force}&dry_run={dry_run}{stale}{source}");
+        let access = if with_access { "&with_access" } else { "" };
+        let path =
+            format!("/admin/import/etcd?force={force}&dry_run={dry_run}{access}{stale}{source}");
         let reply = self.upload(&path, data, on_progress).await?;
         if reply.status == StatusCode::CONFLICT {
             return Err(Error::Conflicts(reply.decode()?));

@@ -524,12 +524,14 @@ impl State {
 
     /// Returns etcd's revision at the last import.
     pub fn imported_revision(&self) -> Option<Revision> {
-        Some(self.import.as_ref()?.head.summary.source_revision)
+        // After the restore of an older backup, the record may have only users and roles.
+        Some(self.import.as_ref()?.head.summary.source_revision).filter(|revision| *revision > 0)
     }
 
     /// Returns the digest of etcd's cluster and keys at the last import. It is 0 after the import of a
     /// file, and random after an import by release 0.1.
     pub fn imported_source(&self) -> Option<u32> {
+        self.imported_revision()?;
         Some(ImportId(self.import.as_ref()?.head.id).source())
     }
 

@@ -54,8 +54,8 @@ pub(in crate::cli) enum Command {
     },
     /// Replace the cluster's data, or only its keys, with the content of a backup
     ///
-    /// It first prints what will change. A snapshot of etcd is loaded as by `remora import etcd --force`, but at a far higher
-    /// revision.
+    /// It first prints what will change. A snapshot of etcd is loaded at a far higher revision, but otherwise like
+    /// an import with `--force`.
     Restore(restore::Args),
     /// Check a backup or a snapshot of etcd and show what is in it, without an agent
     Inspect {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use remora_lifecycle::{rng, run_blocking};
 use remora_model::Feature;
 use remora_state::{
-    BackupError, BackupReader, Command, CommandRejected, ImportId, ImportRejected, ImportSummary,
-    Outcome, Replacement, ReplacementSource, Safeguards, State,
+    AccessAfterRestore, BackupError, BackupReader, Command, CommandRejected, ImportId,
+    ImportRejected, ImportSummary, Outcome, Replacement, ReplacementSource, Safeguards, State,
 };
 
 use super::staged_upload::{StagedUpload, staging_failure};
@@ -39,6 +39,8 @@ pub enum ImportError {
 pub struct ImportOptions {
     /// Existing data may be replaced and deleted.
     pub force: bool,
+    /// That includes the users and roles of an earlier import.
+    pub with_access: bool,
     /// etcd may have taken writes after the data was saved, so numbers jump as in a restore.
     pub stale: bool,
     /// A digest of etcd's cluster id and keys, or 0 if that is unknown.
@@ -78,9 +80,14 @@ impl Cluster {
             return Err(ImportError::Level);
         }
         let safeguards = self.import_safeguards(options);
+        let access = if options.with_access {
+            AccessAfterRestore::Backup
+        } else {
+            AccessAfterRestore::Current
+        };
         let data = data.to_vec();
         let preview = move || {
-            Ok(state.preview_import(&decode(&data, &state)?, options.force, &safeguards)?)
+            Ok(state.preview_import(&decode(&data, &state)?, options.force, &safeguards, access)?)
         };
         run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
     }

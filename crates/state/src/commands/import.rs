@@ -21,7 +21,7 @@ pub(super) fn import_etcd(
     let staging = base.staging.as_ref().filter(|staging| staging.id == id);
     let staging = staging.ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
     let source = staging.read(base).map_err(|error| ImportRejected::Invalid(error.to_string()))?;
-    let Plan { summary, rows, rebase } = plan(base, &source, id, force, safeguards)?;
+    let Plan { summary, rows, rebase, .. } = plan(base, &source, id, force, safeguards)?;
     change_set.extend(rows);
     // The imported keys are no events of one revision. As after a restore, a new lineage makes
     // edges copy the state, and every watcher read again.

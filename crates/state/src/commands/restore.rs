@@ -15,6 +15,7 @@ use super::{acl, auth, members, node_ids, sessions};
 use crate::State;
 use crate::change::Change;
 use crate::command::{AccessAfterRestore, CommandRejected, Outcome};
+use crate::import_record::ImportRecord;
 use crate::rows::{ID_GAP, Key, LockDelay, Piece, SessionRow};
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no
@@ -99,12 +100,31 @@ pub(super) fn apply_backup(
     catalog(change_set, base, backup);
     queries(change_set, base, backup);
     sessions(change_set, base, backup);
-    if base.import != backup.import {
-        change_set.push(Change::Imported(backup.import.clone()));
+    let import = import_record(base, backup, access);
+    if base.import != import {
+        change_set.push(Change::Imported(import));
     }
     change_set.push(Change::Rebased(revision));
     change_set.push(Change::Staged(None));
     Outcome::Restored { revision, keys: backup.keys.len() as u64 }
+}
+
+/// Returns the backup's record of the last import. A cluster that keeps its users and roles also keeps
+/// the knowledge of which it has imported, or the next import would bring back the deleted ones.
+fn import_record(
+    base: &State,
+    backup: &State,
+    access: AccessAfterRestore,
+) -> Option<Arc<ImportRecord>> {
+    let Some(current) = base.import.as_ref().filter(|_| access == AccessAfterRestore::Current)
+    else {
+        return backup.import.clone();
+    };
+    let mut record = backup.import.clone().unwrap_or_default();
+    let head = &mut Arc::make_mut(&mut record).head;
+    head.users.extend(current.head.users.iter().cloned());
+    head.roles.extend(current.head.roles.iter().cloned());
+    Some(record)
 }
 
 fn keys(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {

@@ -10,31 +10,48 @@ use super::{plan_accounts, safeguards};
 use crate::State;
 use crate::alarms::AlarmKind;
 use crate::change::Change;
-use crate::command::Safeguards;
+use crate::command::{AccessAfterRestore, Safeguards};
 use crate::import_record::{ImportHead, ImportRecord};
 use crate::import_summary::{Action, ImportCounts, ImportRejected, ImportSummary, Table};
 use crate::mvcc::quota_usage;
 use crate::rows::{Key, KeyRow, LeaseRow};
 use crate::scope::SnapshotScope;
 
+/// The number of users and roles that a refusal names.
+const MAX_NAMED: usize = 10;
+
 /// The changes of an import.
+#[derive(Default)]
 pub(crate) struct Plan {
     pub summary: ImportSummary,
     pub rows: Vec<Change>,
     /// The revision at which the history starts over. `None` if the key space stays as it is.
     pub rebase: Option<Revision>,
+    /// The users and roles of an earlier import that are missing here, or differ from etcd's.
+    pub revived: Vec<String>,
 }
 
 impl State {
     /// Returns what an import of etcd's data would change. `source` is the decoded result of
-    /// [`EtcdData::into_backup`](crate::EtcdData::into_backup).
+    /// [`EtcdData::into_backup`](crate::EtcdData::into_backup). Unless `access` asks for the
+    /// source's, it fails if the import may undo a revocation.
     pub fn preview_import(
         &self,
         source: &State,
         force: bool,
         safeguards: &Safeguards,
+        access: AccessAfterRestore,
     ) -> Result<ImportSummary, ImportRejected> {
         let guarded = plan(self, source, 0, force, Some(safeguards))?;
+        if access == AccessAfterRestore::Current && !guarded.revived.is_empty() {
+            let (named, others) = guarded.revived.split_at(guarded.revived.len().min(MAX_NAMED));
+            return Err(ImportRejected::Invalid(format!(
+                "nothing was imported, because it would bring back rights that may have been revoked \
+                 here ({}{}): add --with-access to accept that",
+                named.join(", "),
+                if others.is_empty() { "" } else { ", ..." },
+            )));
+        }
         // Below that level, the import is proposed without safeguards, so it must not need them.
         if !self.supports(Feature::Replace)
             && !plan(self, source, 0, force, None).is_ok_and(|plan| plan.rows == guarded.rows)
@@ -62,9 +79,9 @@ pub(crate) fn plan(
     // Applying it again would bring back what clients have deleted since, released locks included.
     if !force && (last_revision, last.head.checksum) == (source.revision, checksum) {
         let summary = repeated(base, source, &last);
-        return Ok(Plan { summary, rows: Vec::new(), rebase: None });
+        return Ok(Plan { summary, ..Plan::default() });
     }
-    let mut plan = Plan { summary: ImportSummary::default(), rows: Vec::new(), rebase: None };
+    let mut plan = Plan::default();
     let index = base.index + 1;
     let mut source = source.clone();
     let min_revision = guards.and_then(|guards| {

@@ -10,7 +10,7 @@ use super::plan::Plan;
 use crate::State;
 use crate::change::Change;
 use crate::import_record::ImportHead;
-use crate::import_summary::{Action, ImportCounts, ImportRejected, Table};
+use crate::import_summary::{Action, ImportCounts, ImportRejected, Table, printable};
 
 type Names = BTreeSet<Arc<str>>;
 
@@ -71,6 +71,9 @@ impl Merge<'_> {
             plan.summary.count(Table::Roles, name.as_bytes(), action);
             if action != Action::Match {
                 plan.rows.push(Change::Account(UserChange::Role(name.clone(), Some(role.clone()))));
+                if self.last.roles.contains(name) {
+                    plan.revived.push(format!("role {}", printable(name.as_bytes())));
+                }
             }
         }
         let mut deleted = Names::new();
@@ -103,6 +106,9 @@ impl Merge<'_> {
             if action != Action::Match {
                 plan.rows.push(put_user(name, user));
                 plan.rows.push(Change::Password(name.clone(), hash.cloned()));
+                if self.last.users.contains(name) {
+                    plan.revived.push(format!("user {}", printable(name.as_bytes())));
+                }
             }
         }
     }

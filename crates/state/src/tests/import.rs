@@ -9,13 +9,15 @@ use remora_model::{ClusterTime, KeyRange, LeaseId, NodeName, Revision, limits};
 use super::restore::{backup, restore, stage};
 use super::{TestStore, put};
 use crate::{
-    Alarm, AlarmKind, ClusterBootstrap, Command, CommandRejected, DeleteRange, EtcdData, EtcdKey,
-    EtcdLease, EventsQuery, ImportCounts, ImportRejected, ImportSummary, Outcome, Put, RangeError,
-    Safeguards, Settings, SnapshotScope as Scope, State,
+    AccessAfterRestore, Alarm, AlarmKind, ClusterBootstrap, Command, CommandRejected, DeleteRange,
+    EtcdData, EtcdKey, EtcdLease, EventsQuery, ImportCounts, ImportRejected, ImportSummary,
+    Outcome, Put, RangeError, Safeguards, Settings, SnapshotScope as Scope, State,
 };
 
 const NOW: ClusterTime = ClusterTime(1);
 const LEASE: LeaseId = LeaseId(0x694d);
+
+const WITH_ACCESS: AccessAfterRestore = AccessAfterRestore::Backup;
 
 fn cluster() -> TestStore {
     let mut store = TestStore { state: State::new(Scope::Server), entries: Vec::new() };
@@ -46,7 +48,7 @@ fn import(
     let id = u128::from(before.applied().index);
     stage(store, id, &data.into_backup().unwrap(), 64);
     let source = store.state.staging().unwrap().read(&store.state).unwrap();
-    let preview = before.preview_import(&source, force, &Safeguards::default());
+    let preview = before.preview_import(&source, force, &Safeguards::default(), WITH_ACCESS);
     let lineage = before.identity().lineage + 1;
     let outcome = store.apply(NOW, Command::ImportEtcd { id, lineage, force });
     match &preview {
@@ -247,7 +249,8 @@ fn invalid_data_is_refused() {
         assert!(error.contains(expected), "{error}");
     }
     let state = cluster().state;
-    let error = state.preview_import(&state, true, &Safeguards::default()).unwrap_err().to_string();
+    let error = state.preview_import(&state, true, &Safeguards::default(), WITH_ACCESS);
+    let error = error.unwrap_err().to_string();
     assert!(error.contains("backup of Remora"), "{error}");
 }
 

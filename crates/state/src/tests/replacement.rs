@@ -15,9 +15,9 @@ use super::restore::{backup, restore, stage};
 use super::sessions::{session, with_node};
 use super::{TestStore, put};
 use crate::{
-    Command, CommandRejected, EtcdData, EtcdKey, EtcdLease, EtcdUser, EventsQuery, ImportRejected,
-    KvCommand, Outcome, Put, RangeError, Replacement, ReplacementSource, Safeguards, Settings,
-    State,
+    AccessAfterRestore, Command, CommandRejected, EtcdData, EtcdKey, EtcdLease, EtcdUser,
+    EventsQuery, ImportRejected, KvCommand, Outcome, Put, RangeError, Replacement,
+    ReplacementSource, Safeguards, Settings, State,
 };
 
 pub(super) const FLOOR: u64 = 5_000_000_000_000;
@@ -330,6 +330,36 @@ fn etcds_data_replaces_the_password_of_root_unless_it_is_configured() {
         assert_eq!(store.state.identity().lineage, 99);
         assert_eq!(&*store.state.password(ROOT).unwrap().0, expected);
     }
+}
+
+#[test]
+fn an_import_brings_back_a_deleted_user_only_on_request() {
+    let with_users = |names: &[&str]| {
+        let user = |name: &&str| EtcdUser {
+            name: (*name).to_owned(),
+            password_hash: Some("$2a$10$etcd".to_owned()),
+            roles: Vec::new(),
+        };
+        EtcdData { users: names.iter().map(user).collect(), ..etcd() }.into_backup().unwrap()
+    };
+    let accepts = |store: &TestStore, names: &[&str], access| {
+        let mut reader = crate::BackupReader::default();
+        reader.push(&with_users(names)).unwrap();
+        store.state.preview_import(&reader.finish().unwrap().1, true, &at(0), access).is_ok()
+    };
+    let mut store = with_node();
+    let before_import = backup(&store.state);
+    assert!(accepts(&store, &["eve"], AccessAfterRestore::Current));
+    replace(&mut store, ETCD, &with_users(&["eve"]), at(0));
+    assert!(accepts(&store, &["eve", "new"], AccessAfterRestore::Current));
+
+    run(&mut store, Command::Account(UserCommand::UserDelete("eve".into())));
+    assert!(!accepts(&store, &["eve"], AccessAfterRestore::Current));
+    replace(&mut store, DATA, &before_import, at(FLOOR));
+    assert_eq!((store.state.imported_revision(), store.state.imported_source()), (None, None));
+    assert!(!accepts(&store, &["eve"], AccessAfterRestore::Current));
+    assert!(accepts(&store, &["eve"], AccessAfterRestore::Backup));
+    assert!(accepts(&store, &["new"], AccessAfterRestore::Current));
 }
 
 #[test]

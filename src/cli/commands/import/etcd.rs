@@ -20,6 +20,9 @@ use crate::cli::{CliError, Result};
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     import: ImportArgs,
+    /// With --force, also overwrite or bring back the users and roles of an earlier import
+    #[arg(long, requires = "force", conflicts_with = "roll_back")]
+    with_access: bool,
     #[command(flatten)]
     etcd: ConnectionArgs,
 }
@@ -27,7 +30,8 @@ pub(in crate::cli) struct Args {
 pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
     let connection = args.etcd.resolve(&args.import.common.api).map_err(CliError::usage)?;
     let ImportArgs { force, dry_run, roll_back, ref common, .. } = args.import;
-    let params = ImportParams { force, dry_run, ..ImportParams::default() };
+    let params =
+        ImportParams { force, with_access: args.with_access, dry_run, ..ImportParams::default() };
     let mut api = common.api.open()?;
     api.retries = true;
     if roll_back {

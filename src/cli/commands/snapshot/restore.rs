@@ -186,13 +186,9 @@ async fn preview(api: &Client, args: &Args, upload: &Upload) -> Result<RestoreSu
     api.check_may_restore().await?;
     let (body, on_progress) = upload.start("comparing")?;
     if upload.etcd.is_some() && args.key_prefix().is_none() {
-        let params = ImportParams { force: true, dry_run: true, ..ImportParams::default() };
+        let params = ImportParams { dry_run: true, ..import_params(args.access()) };
         let import = api.import_etcd(body, params, on_progress).await?;
-        let mut summary = summary::of_import(&import, api.caller().await?.users);
-        if api.status().await?.value.imported_source.is_some() {
-            summary.revived = summary::revived_by_import(&import);
-        }
-        return Ok(summary);
+        return Ok(summary::of_import(&import, api.caller().await?.users));
     }
     let access = match args.access() {
         // Below that level every restore has this effect, and an older server rejects the parameter.
@@ -205,6 +201,12 @@ async fn preview(api: &Client, args: &Args, upload: &Upload) -> Result<RestoreSu
     let why =
         "the server runs an older release: upgrade it for --dry-run, --keys-only and --prefix";
     changes.ok_or_else(|| CliError::usage(anyhow!(why)))
+}
+
+/// Returns the parameters with which a snapshot of etcd is loaded.
+fn import_params(access: RestoreAccess) -> ImportParams {
+    let with_access = access != RestoreAccess::Keep;
+    ImportParams { force: true, with_access, ..ImportParams::default() }
 }
 
 fn report_skipped(kind: &str) -> Result {
@@ -237,11 +239,7 @@ async fn attempt_restore(
     };
     let changes = match preview(api, args, upload).await {
         // In a disaster, the lack of a summary must not prevent the restore of everything.
-        // But only the summary tells whether etcd's snapshot revives a user.
-        Err(failure)
-            if args.key_prefix().is_none()
-                && (upload.etcd.is_none() || args.access() != RestoreAccess::Keep) =>
-        {
+        Err(failure) if args.key_prefix().is_none() => {
             let why = error_message(&failure.error);
             note!("remora: warning: cannot show what the restore changes: {why}");
             None
@@ -252,7 +250,7 @@ async fn attempt_restore(
         clock::check(changes.server_time_s, date)?;
         // Standard output keeps its one line, which scripts read.
         note!("{}\n", summary::format(changes));
-        // Neither an import of etcd's data nor a cluster below feature level 9 can keep its own.
+        // A cluster below feature level 9 cannot keep its own.
         if !changes.revived.is_empty() && args.access() == RestoreAccess::Keep {
             let why = "nothing was restored: this restore cannot keep the cluster's access control, \
                        and would bring back the rights above. Add --with-access to accept that";
@@ -291,7 +289,7 @@ async fn send(
 ) -> io::Result<remora_client::Result<Restored>> {
     let (body, on_progress) = upload.start("restoring")?;
     Ok(if upload.etcd.is_some() {
-        let params = ImportParams { force: true, stale, ..ImportParams::default() };
+        let params = ImportParams { stale, ..import_params(access) };
         api.import_etcd(body, params, on_progress).await.map(Restored::Etcd)
     } else {
         api.restore(body, access, on_progress).await.map(Restored::Backup)

@@ -46,13 +46,6 @@ pub(super) fn of_import(import: &ImportSummary, had_users: bool) -> RestoreSumma
     }
 }
 
-/// Returns what a further import may undo in a cluster that has etcd's users from an earlier one.
-pub(super) fn revived_by_import(import: &ImportSummary) -> Vec<String> {
-    let tables = [("users", import.users), ("roles", import.roles)];
-    let changed = tables.into_iter().filter(|(_, counts)| counts.added + counts.replaced > 0);
-    changed.map(|(kind, _)| format!("the file's {kind} that are missing or differ here")).collect()
-}
-
 pub(super) fn format(summary: &RestoreSummary) -> String {
     let RestoreSummary { changes, kept, revived, affected, .. } = summary;
     let counts = changes.iter().map(|DataChanges { kind, added, changed, removed }| {
