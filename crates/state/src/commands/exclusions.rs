@@ -90,13 +90,13 @@ impl State {
     /// Returns a removed server that may hold a join token which admits servers under any name, and
     /// that token. Only servers know this.
     pub fn token_of_removed_server(&self) -> Option<(&Folded, TokenId)> {
-        // A server that was removed below `Feature::ServerTokens` may have only its exclusion.
+        let recorded = self.names.former_servers.iter().map(|(name, (_, token))| (name, *token));
+        // Any server may have the shared token: its own may never have been installed.
         let excluded = self.names.exclusions.iter().filter(|(_, row)| row.server.is_some());
-        let mut names = self.names.former_servers.keys().chain(excluded.map(|(name, _)| name));
-        names.find_map(|name| {
-            let token = self.token(self.token_of_former_server(name)?)?;
-            self.admits_any_server(token).then_some((name, token.def.id))
-        })
+        let shared = excluded.filter_map(|(name, _)| Some((name, self.shared_token()?)));
+        recorded
+            .chain(shared)
+            .find(|(_, token)| self.token(*token).is_some_and(|row| self.admits_any_server(row)))
     }
 
     /// Returns the token that a former server of this name has. Any of them may have the shared one.

@@ -141,6 +141,15 @@ fn a_shared_token_admits_any_server_and_is_reported() {
 }
 
 #[test]
+fn a_token_that_was_never_installed_does_not_hide_the_shared_one() {
+    let mut store = TestStore::founded();
+    assert!(joins(&mut store, "n2", Role::Server, 1));
+    add(&mut store, ADDED, "n2");
+    remove(&mut store, "n2");
+    assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new("n2"), TokenId(1))));
+}
+
+#[test]
 fn revoking_a_removed_server_does_not_hide_its_shared_token() {
     let mut store = TestStore::founded();
     let revoke = |name| Command::Name(NameCommand::ExcludeName(NodeName::new(name).unwrap()));
