@@ -1,11 +1,10 @@
-//! Notices that the certificate of a connected client has been revoked.
+//! Notices that the certificate of a connected client has been revoked, or its CA is no longer trusted.
 
 use std::future::pending;
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
-use rustls::{CertificateError, Error};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::server::TlsStream;
@@ -27,7 +26,7 @@ impl RevocationWatch {
         Some(self.wait(leaf.clone().into_owned(), others, UnixTime::now()))
     }
 
-    /// Verifies as of the time of the handshake, because an expiry would hide a revocation.
+    /// Verifies as of the time of the handshake, so that only a change of the files can fail it.
     async fn wait(
         mut self,
         leaf: CertificateDer<'static>,
@@ -36,8 +35,7 @@ impl RevocationWatch {
     ) {
         while self.0.changed().await.is_ok() {
             let Some(verifier) = self.0.borrow_and_update().clone() else { continue };
-            let verdict = verifier.verify_client_cert(&leaf, &others, accepted);
-            if matches!(verdict, Err(Error::InvalidCertificate(CertificateError::Revoked))) {
+            if verifier.verify_client_cert(&leaf, &others, accepted).is_err() {
                 return;
             }
         }

@@ -300,6 +300,27 @@ async fn a_revocation_closes_the_connections_of_that_certificate_only() {
 }
 
 #[tokio::test]
+async fn removing_a_ca_closes_the_connections_of_its_clients_only() {
+    let (other, versions) = (Authority::new(), [&rustls::version::TLS13]);
+    let site = Site::with_files(|dir| {
+        let own = fs::read_to_string(dir.join("ca.pem")).unwrap();
+        fs::write(dir.join("ca.pem"), own + &other.pem).unwrap();
+        files(dir, true)
+    })
+    .await;
+    site.context.tasks.spawn("tls", site.tls.clone().follow(site.context.clone()));
+    let mut removed = site.connect(Some(other.issue("alice")), &versions).await.unwrap();
+    let mut kept = site.connect(Some(site.authority.issue("bob")), &versions).await.unwrap();
+    assert_eq!(ask(&mut removed, "/who", false).await.unwrap(), "alice");
+    assert_eq!(ask(&mut kept, "/who", false).await.unwrap(), "bob");
+
+    fs::write(site.dir.path().join("ca.pem"), &site.authority.pem).unwrap();
+    let read = timeout(limits::TLS_RELOAD_INTERVAL * 10, removed.read(&mut [0; 1])).await;
+    assert!(matches!(read, Ok(Ok(0) | Err(_))), "{read:?}");
+    assert_eq!(ask(&mut kept, "/who", true).await.unwrap(), "bob");
+}
+
+#[tokio::test]
 async fn invalid_files_fail_the_start() {
     let site = Site::new(true).await;
     let dir = site.dir.path();
