@@ -1,5 +1,8 @@
 //! A listed service that the link's token may not read is an error, and is never reported as empty.
 
+use std::io::{self, Write as _};
+use std::net::TcpStream;
+
 use super::*;
 
 const NODES: &str = r#"node_prefix "" { policy = "read" }"#;
@@ -90,10 +93,16 @@ fn a_service_on_denied_nodes_is_not_absent_for_a_new_link() {
     let file = remote.path("link-token");
     fs::write(&file, token).unwrap();
     let settings = format!("services: [db, empty], token_file: {}", file.display());
-    let local =
-        Agent::start(AgentSpec::server("local").with(&link_to(remote.spec.loopback, &settings)));
+    let spec = AgentSpec::server("local").with(&link_to(remote.spec.loopback, &settings));
+    let by_name = format!("{}:9001", spec.loopback.0);
+    let upstream = format!("upstreams: [{{ service: '*', protocol: http, listen: '{by_name}' }}]");
+    let local = Agent::start(spec.with(&upstream));
     let get = |path: &str| local.client().get(path).unwrap();
     wait_until("the denial", || get("/status").text().contains("the nodes of the service db"));
+    let mut caller = TcpStream::connect(&by_name).unwrap();
+    write!(caller, "GET / HTTP/1.0\r\nHost: db.service.dc2.consul\r\n\r\n").unwrap();
+    let response = io::read_to_string(caller).unwrap();
+    assert!(response.contains(" 503 "), "{response}");
     assert_eq!(get("/v1/health/service/db?dc=dc2").status, 500);
     assert_eq!(get("/v1/health/service/empty?dc=dc2").json(), json!([]));
 }

@@ -131,9 +131,8 @@ impl ServiceUpstreams {
             name.datacenter.as_ref().map(|datacenter| own.catalog_for(datacenter, &name.service));
         let linked = match linked.transpose() {
             Ok(linked) => linked,
-            Err(Unavailable::NotHeld(_, NotHeld::NotLinked(_))) => {
-                return Err(Failure::UnknownService(host.to_owned()));
-            }
+            // The service may well exist there.
+            Err(Unavailable::NotHeld(_, NotHeld::NotLinked(_))) => return Err(Failure::NoPath),
             Err(Unavailable::NotHeld(..)) => return Err(Failure::NotHeld),
             Err(_) => return Err(Failure::NoPath),
         };
