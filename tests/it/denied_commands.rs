@@ -56,6 +56,19 @@ fn render_does_without_an_unreachable_agent_but_not_without_one_that_denies() {
     assert!(code == Some(1) && stderr.contains("the token is invalid"), "{stderr}");
 }
 
+#[test]
+fn an_export_fails_only_if_it_lacks_keys() {
+    let server = secured_server();
+    let rules = r#"key_prefix "app/a" { policy = "read" }"#;
+    let reader = create_token(&server.client().with_token(TOKEN), "reader", rules);
+    let export = format!("remora kv export app/ --token {reader}");
+    run_ok(&server, &format!("remora kv put app/a 1 --token {TOKEN}; {export}"));
+    run_ok(&server, &format!("remora kv put app/b 2 --token {TOKEN}"));
+    let (code, stderr) = fails(&server, &format!("{export} > keys.json"));
+    assert!(code == Some(1) && stderr.contains("the export is incomplete"), "{stderr}");
+    assert!(fs::read_to_string(server.path("keys.json")).unwrap().contains("app/a"));
+}
+
 /// Reads one request, and responds with the status and no body.
 fn respond(stream: &TcpStream, status: &str) -> io::Result<()> {
     let (mut reader, mut writer) = (BufReader::new(stream), stream);

@@ -11,7 +11,7 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use remora_client::{Client, Consistency, KeyEntry, fits_in_url, prefix_range};
+use remora_client::{Client, Consistency, KeyEntry, Visibility, fits_in_url, prefix_range};
 use remora_etcd_proto::{KeyValue, PutRequest};
 use remora_model::{decode_text, limits};
 use remora_text::units::{self, Unit};
@@ -62,6 +62,7 @@ pub(super) async fn export(args: &ExportArgs) -> Result {
     let api = args.common.api.open()?;
     let keys = api.keys(&args.prefix, Consistency::Consistent).await?;
     visibility::check_keys(&api, &args.prefix, &keys).await?;
+    let is_partial = keys.visibility == Visibility::Filtered;
     let mut entries = Vec::new();
     for KeyEntry { key, flags, value, .. } in keys.items.into_iter().map(|entry| entry.value) {
         entries.push(Entry { key: Some(key), key64: None, flags, value: STANDARD.encode(value) });
@@ -75,7 +76,13 @@ pub(super) async fn export(args: &ExportArgs) -> Result {
             }
         }
     }
-    output::print_json(&entries)
+    output::print_json(&entries)?;
+    // A script would keep the file as a backup of all keys.
+    if is_partial {
+        let why = "the export is incomplete: use a token that may read all of these keys, or a narrower prefix";
+        return Err(anyhow!(why).into());
+    }
+    Ok(())
 }
 
 /// Reads an export from a file. As in Consul, `@FILE` and the JSON itself work too.
