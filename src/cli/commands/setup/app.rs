@@ -58,7 +58,7 @@ pub(in crate::cli) struct Args {
 }
 
 pub(in crate::cli) async fn run(args: &Args) -> Result {
-    let plan = read_plan(args).map_err(CliError::usage)?;
+    let mut plan = read_plan(args).map_err(CliError::usage)?;
     let services: Vec<String> = plan.rules.keys().cloned().collect();
     let names: Vec<String> = services.iter().map(|service| format!("app-{service}")).collect();
     let dir = args.dir.clone().unwrap_or_else(|| format!("app-{}", services.join("+")).into());
@@ -136,7 +136,6 @@ fn read_plan(args: &Args) -> anyhow::Result<Plan> {
         plan.add(&app.with_access_of(&args.app), file.parent().unwrap_or(file))
             .with_context(|| file.display().to_string())?;
     }
-    plan.check_access()?;
     Ok(plan)
 }
 

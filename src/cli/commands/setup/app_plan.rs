@@ -43,7 +43,7 @@ pub(super) struct Description {
     #[arg(long, value_name = "SOURCE:FILE")]
     template: Vec<String>,
     /// Group of the app's user on its hosts, as a name or number. Only this group and the agent can
-    /// read the rendered files. Templates need this or --mode if the host may read keys
+    /// read the rendered files. Templates need this or --mode if they or the host read keys
     #[arg(long)]
     group: Option<String>,
     /// Mode of the rendered files; 0644 lets every user of the host read them [default: 0640 with
@@ -96,7 +96,8 @@ pub(super) struct Plan {
     entries: BTreeMap<&'static str, Vec<Value>>,
     /// The templates with their sources on this machine.
     templates: Vec<TemplateSection>,
-    /// True if any app may read keys. The edge renders every template with the rights of all apps.
+    /// True if any app may read keys, or any template tries to. The edge renders every template with
+    /// the rights of all apps.
     reads_keys: bool,
     app_ports: BTreeSet<i32>,
     /// Each with the argument that specifies it.
@@ -191,7 +192,7 @@ impl Plan {
     }
 
     /// Fails if every user of the host could read a file that may have the values of keys.
-    pub fn check_access(&self) -> Result<()> {
+    fn check_access(&self) -> Result<()> {
         if let Some(file) = self.find_exposed(&self.templates) {
             bail!(
                 "{} may hold the values of keys: specify who can read it. Add --group GROUP for the \
@@ -211,8 +212,8 @@ impl Plan {
         files.find(|file| self.templates.iter().any(|own| own.destination.as_path() == *file))
     }
 
-    /// Checks the config as an agent does, except for what depends on its host.
-    pub fn check(&self, config: &str) -> Result<()> {
+    /// Checks the config as an agent does, except for what depends on its host, and who can read its files.
+    pub fn check(&mut self, config: &str) -> Result<()> {
         let mut file = remora_config::parse(Path::new(super::CONFIG), config)?;
         file.templates.clone_from(&self.templates);
         file.cluster.token_file = None;
@@ -223,7 +224,12 @@ impl Plan {
         };
         let resolved = remora_config::resolve(file, &flags)?;
         resolved.registration.check()?;
-        Ok(remora_files::check(&resolved.files)?)
+        remora_files::check(&resolved.files)?;
+        // A later `--keys` takes effect at once, but a mode only at the next installation.
+        for template in &resolved.files.templates {
+            self.reads_keys |= remora_files::reads_keys(template)?;
+        }
+        self.check_access()
     }
 
     pub fn config(&self, datacenter: &str, join: &[String], advertise: &str) -> Result<String> {
@@ -279,14 +285,16 @@ mod tests {
     /// Returns the group and mode of each template in the config, or the error.
     fn access_of(apps: &[&str]) -> Result<String> {
         let dir = tempfile::tempdir()?;
-        fs::write(dir.path().join("t"), "text")?;
+        fs::write(dir.path().join("t"), "{{ service('db') | length }}")?;
+        fs::write(dir.path().join("secret"), "{{ key('a/password') }}")?;
         let mut plan = Plan::default();
         for app in apps {
             let app: Description = remora_config::parse_as(Path::new("app.yaml"), app)?;
             plan.add(&app, dir.path())?;
         }
-        plan.check_access()?;
-        let config = remora_config::parse(Path::new("c"), &plan.config("dc1", &[], "join")?)?;
+        let config = plan.config("dc1", &["127.0.0.1:8300".to_owned()], "join")?;
+        plan.check(&config)?;
+        let config = remora_config::parse(Path::new("c"), &config)?;
         let mut access = Vec::new();
         for template in config.templates {
             let mode = template.mode.map(|mode| format!("{:o}", mode.0));
@@ -313,6 +321,8 @@ mod tests {
             let app = format!("{{ service: web, template: ['t:/etc/web/a'], {settings} }}");
             assert_eq!(access_of(&[&app]).ok().as_deref(), expected, "{settings}");
         }
+
+        assert!(access_of(&["{ service: web, template: ['secret:/etc/web/a'] }"]).is_err());
 
         let reader = "{ service: api, keys: [a/] }";
         assert_eq!(access_of(&[reader]).unwrap(), "");
