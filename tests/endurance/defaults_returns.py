@@ -41,6 +41,12 @@ def restore_by_command(site: Site, _right: Right, revoke: Revoke) -> Host:
     return require_restored(site)
 
 
+def restore_keys(site: Site, _right: Right, revoke: Revoke) -> Host:
+    revoke_after_backup(site, revoke)
+    site.run(f"remora snapshot restore --keys-only {BACKUP}")
+    return require_restored(site)
+
+
 def restore_by_consul_api(site: Site, _right: Right, revoke: Revoke) -> Host:
     site.put("epoch", "earlier")
     backup = site.servers[0].must("GET", "/v1/snapshot").body
@@ -206,6 +212,7 @@ def return_as(node: str | None, role: str | None = None) -> Return:
 
 OF_CLUSTER: dict[str, Return] = {
     "restore": restore_by_command,
+    "restore-keys": restore_keys,
     "restore-by-consul-api": restore_by_consul_api,
     "restart": restart_servers,
     "server-loses-disk": lose_disk_of_server,
