@@ -21,8 +21,12 @@ pub(super) fn exclude(change_set: &mut ChangeSet<'_>, id: NodeId) -> Decision {
     let member = base.agent(id).ok_or(CommandRejected::NoMember(id))?;
     let is_server = member.role == Role::Server;
     put(change_set, member.name.folded(), is_server.then_some(id));
-    // A server has to leave Raft first.
-    if is_server { Ok(Outcome::Done) } else { members::remove(change_set, id) }
+    if !is_server {
+        return members::remove(change_set, id);
+    }
+    // A server has to leave Raft before it is removed.
+    join_tokens::spend_own(change_set, id);
+    Ok(Outcome::Done)
 }
 
 pub(super) fn exclude_name(change_set: &mut ChangeSet<'_>, name: &NodeName) -> Decision {
@@ -67,11 +71,13 @@ fn lift(change_set: &mut ChangeSet<'_>, name: &Folded) {
 pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
     lift(change_set, name);
     let base = change_set.base();
-    let token = base.names.former_servers.get(name).and_then(|(_, token)| base.token(*token));
-    // With a spent token, the server needs that row for its return.
-    let token = token.filter(|row| !row.is_spent(change_set.stamp()));
-    if base.supports(Feature::ServerTokens) && token.is_some_and(|row| base.admits_any_server(row))
-    {
+    let Some(&(_, token)) = base.names.former_servers.get(name) else { return Outcome::Done };
+    // A server with a token of its own needs the row for the return that the end of its exclusion
+    // allows. Without an exclusion, the operator can only mean the rotation.
+    let stops_rotation = base
+        .any_server_token_of(Some(token))
+        .is_some_and(|held| held == token || !base.is_excluded(name));
+    if stops_rotation && base.supports(Feature::ServerTokens) {
         change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
     }
     Outcome::Done
@@ -90,13 +96,18 @@ impl State {
     /// Returns a removed server that may hold a join token which admits servers under any name, and
     /// that token. Only servers know this.
     pub fn token_of_removed_server(&self) -> Option<(&Folded, TokenId)> {
-        let recorded = self.names.former_servers.iter().map(|(name, (_, token))| (name, *token));
-        // Any server may have the shared token: its own may never have been installed.
+        let recorded = self.names.former_servers.iter().map(|(name, row)| (name, Some(row.1)));
         let excluded = self.names.exclusions.iter().filter(|(_, row)| row.server.is_some());
-        let shared = excluded.filter_map(|(name, _)| Some((name, self.shared_token()?)));
         recorded
-            .chain(shared)
-            .find(|(_, token)| self.token(*token).is_some_and(|row| self.admits_any_server(row)))
+            .chain(excluded.map(|(name, _)| (name, None)))
+            .find_map(|(name, token)| Some((name, self.any_server_token_of(token)?)))
+    }
+
+    /// Returns a token that admits any server, and that a server with this recorded token may hold.
+    /// Any server may have the shared token: its own may never have been installed.
+    pub(super) fn any_server_token_of(&self, recorded: Option<TokenId>) -> Option<TokenId> {
+        let mut tokens = recorded.into_iter().chain(self.shared_token());
+        tokens.find(|id| self.token(*id).is_some_and(|row| self.admits_any_server(row)))
     }
 
     /// Returns the token that a former server of this name has. Any of them may have the shared one.

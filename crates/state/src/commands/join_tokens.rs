@@ -189,12 +189,28 @@ pub(super) fn forget_former_servers(change_set: &mut ChangeSet<'_>) {
     }
 }
 
-/// Forgets the token of the removed server whose name another server gets.
+/// Forgets the token of the removed server whose name another server gets. If that one has another
+/// token, it may run on another host, so a rotation must still know what the old host may hold.
 pub(super) fn forget_former_server(change_set: &mut ChangeSet<'_>, admission: &Admission) {
-    let name = admission.name.folded();
-    if admission.role == Role::Server && change_set.base().names.former_servers.contains_key(&name)
+    let (base, name) = (change_set.base(), admission.name.folded());
+    let former = base.names.former_servers.get(&name).filter(|_| admission.role == Role::Server);
+    let Some(&(id, token)) = former else { return };
+    let remains = base
+        .any_server_token_of(Some(token))
+        .filter(|held| admission.token != Some(*held) && base.supports(Feature::ServerTokens));
+    change_set.push(Change::Name(NameChange::FormerServer(name, remains.map(|held| (id, held)))));
+}
+
+/// Spends the single-use token of a server that an operator removes. The server has not used it up
+/// if it was a member when it got it, and below `Feature::ServerTokens` it was not bound to its name.
+pub(super) fn spend_own(change_set: &mut ChangeSet<'_>, id: NodeId) {
+    let base = change_set.base();
+    let own = base.token_of(id).and_then(|token| base.token(token));
+    if let Some(row) = own.filter(|row| row.left == Some(1))
+        && base.supports(Feature::ServerTokens)
     {
-        change_set.push(Change::Name(NameChange::FormerServer(name, None)));
+        let spent = TokenRow { left: Some(0), ..row.clone() };
+        change_set.push(Change::Token(row.def.id, Some(spent)));
     }
 }
 

@@ -195,3 +195,45 @@ fn every_former_server_with_a_shared_token_is_reported_until_it_is_back_or_trust
     run(&mut store, Command::Name(NameCommand::Readmit(Folded::new("n2"))));
     assert_eq!(store.state.token_of_removed_server(), None);
 }
+
+#[test]
+fn a_successor_with_its_own_token_does_not_hide_the_shared_token_of_the_old_host() {
+    // The old server is removed by `force-leave`, or only when its successor asks for the name.
+    for is_removed_first in [true, false] {
+        let mut store = TestStore::founded();
+        assert!(joins(&mut store, "n2", Role::Server, 1));
+        if is_removed_first {
+            lose(&mut store, "n2");
+            add(&mut store, ADDED, "n2");
+        } else {
+            add(&mut store, ADDED, "n2");
+            lose(&mut store, "n2");
+        }
+        let name = Folded::new("n2");
+        assert_eq!(store.state.token_of_removed_server(), Some((&name, TokenId(1))));
+        assert!(joins(&mut store, "n2", Role::Server, ADDED));
+        assert_eq!(store.state.token_of_removed_server(), Some((&name, TokenId(1))));
+        let settle = if is_removed_first {
+            Command::TokenRetire(TokenId(1))
+        } else {
+            Command::Name(NameCommand::Readmit(name))
+        };
+        run(&mut store, settle);
+        assert_eq!(store.state.token_of_removed_server(), None);
+        run(&mut store, Command::Rotation(RotationCommand::Begin(Digest([8; 32]))));
+        lose(&mut store, "n2");
+        assert!(joins(&mut store, "n2", Role::Server, ADDED), "the successor keeps its token");
+    }
+}
+
+#[test]
+fn removing_a_server_spends_a_token_that_is_not_bound_to_it() {
+    let mut store = initialized();
+    add(&mut store, ADDED, "n3");
+    // As if the token were older than `Feature::ServerTokens`.
+    store.state.names.token_servers.remove(&TokenId(ADDED));
+    remove(&mut store, "n3");
+    assert_admits_nobody(&mut store, ADDED, &["n3", "n4"]);
+    run(&mut store, Command::Name(NameCommand::Readmit(Folded::new("n3"))));
+    assert!(joins(&mut store, "n3", Role::Server, ADDED));
+}
