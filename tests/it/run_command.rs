@@ -331,7 +331,7 @@ fn an_app_that_lists_itself_starts_with_its_final_file() {
     for (name, text) in [("peer", "{{ service('peer') | length }}"), ("all", of_all)] {
         let config = format!(
             "services: [{{ name: {name}, port: 7000 }}]\n\
-             templates: [{{ contents: \"{text}\", destination: peers }}]"
+             templates: [{{ contents: \"{text}\", destination: peers, wait: {{ min: 1h }} }}]"
         );
         let mut job =
             RunProcess::start(&server, &config, &["--on-change", "hup"], &["cat", "peers"]);

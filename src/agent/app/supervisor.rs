@@ -194,9 +194,6 @@ async fn wait_until_ready(
         failed = failed, if spec.once => failed?,
         never = dependencies::release_own(listing, source, &spec.wait_for) => match never {},
     }
-    if timeout(spec.wait_timeout, dependencies::list_own(listing, source)).await.is_err() {
-        tracing::warn!("starting the command although its files lack this agent's instances");
-    }
     wait_until_held(&source.cluster, keys, &spec.env).await.context(NOT_STARTED)?;
     if spec.once {
         source.wait_for_reloads().await?;
