@@ -228,6 +228,8 @@ impl Reader<'_> {
         if !denials.is_answered(&missing, Instant::now()) {
             let mut items: BTreeSet<_> = missing.values().flatten().cloned().collect();
             // Each of these takes a request, which is of no use if the catalog omits nothing.
+            // A response with only the changes does not say whether it does.
+            let is_filtered = is_filtered || catalog.changed.is_some();
             let before = denials.lacking();
             items
                 .retain(|it| is_filtered || before.contains(it) || !matches!(it, Item::NodesOf(_)));
