@@ -112,6 +112,9 @@ impl Operations for Server {
         &'a self,
         credential: &'a Credential,
     ) -> BoxFuture<'a, Result<AuthenticatedCaller, ReadError>> {
+        if matches!(credential, Credential::Token(_)) && self.lacks_current_access() {
+            return ready(Err(ReadError::NotSynced)).boxed();
+        }
         ready(Ok(self.authenticator.authenticate(credential))).boxed()
     }
 

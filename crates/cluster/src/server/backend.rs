@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,6 +56,8 @@ pub struct Server {
     pub replica: Replica,
     /// A view of this server's node, which is replicated only while `replica` is behind.
     pub(super) own_node: Replica,
+    /// Set while that view does not fit into this server's memory.
+    pub(super) is_view_too_large: AtomicBool,
     pub peer_addresses: Arc<PeerAddresses>,
     pub pool: ConnectionPool,
     pub leader_tasks: LeaderTasks,
@@ -123,6 +126,7 @@ impl Server {
             raft,
             replica,
             own_node,
+            is_view_too_large: AtomicBool::new(false),
             peer_addresses: parts.peer_addresses,
             pool: parts.pool,
             leader_tasks,

@@ -10,6 +10,7 @@
 //! judge every request. Raft and the data of all lookups stay on the server's real state.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -23,7 +24,7 @@ use remora_state::{Command, Extent, LEVEL, Outcome, State};
 use super::Server;
 use crate::peer::error::ProposeError;
 use crate::peer::retry;
-use crate::replication::apply_stream::{RequestOptions, StreamApplier};
+use crate::replication::apply_stream::{RequestOptions, StreamApplier, StreamError};
 use crate::replication::checksum::ChecksumComparison;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,6 +40,11 @@ impl Server {
     pub fn is_outdated(&self) -> bool {
         let index = |replica: &Replica| replica.snapshot().applied().index;
         self.is_behind() || index(&self.own_node) > index(&self.replica)
+    }
+
+    /// Returns whether this server is behind and cannot learn which tokens were deleted meanwhile.
+    pub fn lacks_current_access(&self) -> bool {
+        self.is_view_too_large.load(Ordering::Relaxed) && self.is_behind()
     }
 
     /// Proposes a change of this server's node, and waits until [`Server::own_node_snapshot`] has it.
@@ -66,9 +72,12 @@ pub async fn run(server: Arc<Server>, mut writer: Writer) {
     let mut applier = StreamApplier::new(writer, options, LEVEL, comparison);
     loop {
         sleep(CHECK_INTERVAL).await;
-        if may_lack_entries(&server)
-            && let Err(error) = follow_leader(&server, &mut applier).await
-        {
+        if !may_lack_entries(&server) {
+            server.is_view_too_large.store(false, Ordering::Relaxed);
+        } else if let Err(error) = follow_leader(&server, &mut applier).await {
+            if error.downcast_ref() == Some(&StreamError::TooLarge) {
+                server.is_view_too_large.store(true, Ordering::Relaxed);
+            }
             tracing::debug!(%error, "cannot replicate this server's node from the leader");
         }
     }
@@ -91,13 +100,18 @@ async fn follow_leader(
     let request = applier.options.request_after(applier.state()).encode();
     let mut stream = server.pool.open_stream(addr, RpcChannel::Replication, request).await?;
     applier.begin();
+    let applied = server.own_node_snapshot().applied().index;
     // The source sends heartbeats, so the condition is checked even in an idle cluster.
     while may_lack_entries(server)
         && find_leader() == Some(leader)
         && let Some(frame) = stream.next_within(applier.silence()).await?
     {
         applier.take(frame)?;
-        server.replica.follow_access(server.own_node.snapshot());
+        let view = server.own_node.snapshot();
+        if view.applied().index > applied {
+            server.is_view_too_large.store(false, Ordering::Relaxed);
+        }
+        server.replica.follow_access(view);
     }
     Ok(())
 }
