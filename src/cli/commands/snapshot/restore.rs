@@ -250,12 +250,6 @@ async fn attempt_restore(
         clock::check(changes.server_time_s, date)?;
         // Standard output keeps its one line, which scripts read.
         note!("{}\n", summary::format(changes));
-        // A cluster below feature level 9 cannot keep its own.
-        if !changes.revived.is_empty() && args.access() == RestoreAccess::Keep {
-            let why = "nothing was restored: this restore cannot keep the cluster's access control, \
-                       and would bring back the rights above. Add --with-access to accept that";
-            return Err(CliError::usage(anyhow!(why)));
-        }
     }
     // Verifying and comparing a large backup takes minutes, in which clients may have written.
     if let Some(kind) = check_cluster(api, args).await? {
