@@ -90,6 +90,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         );
         return if args.dry_run { Ok(()) } else { Err(why.into()) };
     }
+    check_edited_config(&dir, &plan)?;
     claim_dir(&dir)?;
 
     for change in &changes {
@@ -117,7 +118,6 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     write(&dir, CLUSTER_ID, format!("{}\n", status.cluster_id))?;
     write(&dir, DIRECTORIES, plan.directories.iter().cloned().collect::<String>())?;
     write_config(&dir, &config)?;
-    check_edited_config(&dir, &plan)?;
     output::print(&format!(
         "wrote {}. Install it on each host of the app:\n{}",
         dir.display(),
@@ -133,7 +133,8 @@ fn read_plan(args: &Args) -> anyhow::Result<Plan> {
     }
     for file in &args.file {
         let app: Description = remora_config::parse_as(file, &super::read(file)?)?;
-        plan.add(&app.with_access_of(&args.app), file.parent().unwrap_or(file))
+        app.with_access_of(&args.app)
+            .and_then(|app| plan.add(&app, file.parent().unwrap_or(file)))
             .with_context(|| file.display().to_string())?;
     }
     Ok(plan)
@@ -230,13 +231,12 @@ impl<'a> PolicyChange<'a> {
 fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
     let path = dir.join(CONFIG);
     let old = read_if_present(&path)?.unwrap_or_else(|| with_checksum(""));
-    let (header, body) = old.split_once('\n').unwrap_or_default();
     let new = with_checksum(config);
-    if old == with_checksum(body) {
+    if !is_edited(&old) {
         return write(dir, CONFIG, new);
     }
     // With the same checksum, the edits were made to this very config.
-    if new.lines().next() != Some(header) {
+    if new.lines().next() != old.lines().next() {
         write(dir, "remora.yaml.new", new)?;
         note!(
             "remora: warning: {0} was edited and is unchanged: merge {0}.new into it",
@@ -249,8 +249,9 @@ fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
 /// An edited config is kept, so it may lack the group and mode of the new one.
 fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
     let path = dir.join(CONFIG);
+    let Some(text) = read_if_present(&path)?.filter(|text| is_edited(text)) else { return Ok(()) };
     // The installer refuses an invalid config.
-    let Ok(config) = remora_config::parse(&path, &super::read(&path)?) else { return Ok(()) };
+    let Ok(config) = remora_config::parse(&path, &text) else { return Ok(()) };
     if let Some(file) = plan.find_exposed(&config.templates) {
         bail!(
             "{} was edited, and lets every user of the host read {}: add the `group` and `mode` of \
@@ -260,6 +261,11 @@ fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+fn is_edited(config: &str) -> bool {
+    let (_, body) = config.split_once('\n').unwrap_or_default();
+    config != with_checksum(body)
 }
 
 fn with_checksum(config: &str) -> String {

@@ -53,14 +53,15 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// Takes the group and mode of the arguments, unless the app's file has its own.
-    pub fn with_access_of(mut self, arguments: &Description) -> Description {
-        // A file's group implies its mode.
-        if self.group.is_none() {
-            self.group.clone_from(&arguments.group);
-            self.mode = self.mode.or_else(|| arguments.mode.clone());
+    /// Takes the group and mode of the arguments. Fails if the app's file has its own, because either
+    /// choice could open a file that the other one protects.
+    pub fn with_access_of(self, arguments: &Description) -> Result<Description> {
+        let has_access = |app: &Description| app.group.is_some() || app.mode.is_some();
+        if !has_access(arguments) {
+            return Ok(self);
         }
-        self
+        ensure!(!has_access(&self), "it has `group` or `mode`, so omit --group and --mode");
+        Ok(Description { group: arguments.group.clone(), mode: arguments.mode.clone(), ..self })
     }
 
     /// Returns the group and the mode of the rendered files.
@@ -342,13 +343,11 @@ mod tests {
         let parse =
             |text| remora_config::parse_as::<Description>(Path::new("app.yaml"), text).unwrap();
         let arguments = parse("{ group: web, mode: '0644' }");
-        for (file, group, mode) in [
-            ("{}", "web", "0644"),
-            ("{ mode: '0440' }", "web", "0440"),
-            ("{ group: db }", "db", "0640"),
-        ] {
-            let app = parse(file).with_access_of(&arguments);
-            assert_eq!(app.access().unwrap(), (Some(group), Some(mode)), "{file}");
+        let app = parse("{}").with_access_of(&arguments).unwrap();
+        assert_eq!(app.access().unwrap(), (Some("web"), Some("0644")));
+        for file in ["{ mode: '0440' }", "{ group: db }"] {
+            assert!(parse(file).with_access_of(&arguments).is_err(), "{file}");
+            assert!(parse(file).with_access_of(&parse("{}")).is_ok(), "{file}");
         }
     }
 
