@@ -74,9 +74,10 @@ pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome 
     let Some(&(_, token)) = base.names.former_servers.get(name) else { return Outcome::Done };
     // A server with a token of its own needs the row for the return that the end of its exclusion
     // allows. Without an exclusion, the operator can only mean the rotation.
+    let is_usable = base.token(token).is_some_and(|row| !row.is_spent(change_set.stamp()));
     let stops_rotation = base
         .any_server_token_of(Some(token))
-        .is_some_and(|held| held == token || !base.is_excluded(name));
+        .is_some_and(|held| held == token && is_usable || !base.is_excluded(name));
     if stops_rotation && base.supports(Feature::ServerTokens) {
         change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
     }

@@ -226,7 +226,7 @@ fn a_server_that_has_lost_its_log_returns_with_its_spent_token() {
             }
             assert_spent(&store, Admission { role: Role::Edge, ..server("a", nonce, OWN) });
             id = admit(&mut store, LATE, server("A", nonce, OWN));
-            assert!(store.state.names.former_servers.is_empty());
+            assert!(store.state.names.former_servers.values().all(|(_, token)| *token != OWN));
         }
         store.apply(LATE, Command::RemoveMember(id));
         store.apply(LATE, Command::TokenRetire(OWN));
