@@ -338,7 +338,8 @@ fn app_lets_no_stranger_read_a_file_with_keys() {
     let with_group = format!("{app} --keys web/ --group www-data");
     let (_, error) = fails(&server, &as_admin(&format!("{with_group} > /dev/null")));
     assert!(error.contains("lets every user of the host read /etc/web/a"), "{error}");
-    run_ok(&server, &as_admin(&format!("mv app-web/remora.yaml{{.new,}}; {with_group}")));
+    assert!(!run_ok(&server, &as_admin("remora acl policy read app-web")).contains("web/"));
+    run_ok(&server, &as_admin(&format!("rm app-web/remora.yaml; {with_group}")));
     let config = run_ok(&server, "cat app-web/remora.yaml");
     assert!(config.contains("group: www-data") && config.contains("0640"), "{config}");
 
@@ -347,6 +348,8 @@ fn app_lets_no_stranger_read_a_file_with_keys() {
                  echo '{ service: b, group: own, template: [\"t.j2:/etc/b/b\"] }' > b.yaml; \
                  remora app --file a.yaml --file b.yaml --group common";
     run_ok(&server, &as_admin(files));
+    let (_, error) = fails(&server, &as_admin("remora app --file b.yaml --mode 0600"));
+    assert!(error.contains("edit the file"), "{error}");
     let groups = run_ok(&server, "grep -o 'group: .*' app-a+b/remora.yaml");
     assert_eq!(groups, "group: common\ngroup: own\n");
 }

@@ -131,12 +131,17 @@ fn read_plan(args: &Args) -> anyhow::Result<Plan> {
     if args.file.is_empty() {
         plan.add(&args.app, Path::new(""))?;
     }
+    let mut is_access_used = args.file.is_empty();
     for file in &args.file {
         let app: Description = remora_config::parse_as(file, &super::read(file)?)?;
-        app.with_access_of(&args.app)
-            .and_then(|app| plan.add(&app, file.parent().unwrap_or(file)))
+        is_access_used |= !app.has_access();
+        plan.add(&app.with_access_of(&args.app), file.parent().unwrap_or(file))
             .with_context(|| file.display().to_string())?;
     }
+    ensure!(
+        is_access_used || !args.app.has_access(),
+        "--group and --mode apply only to files that have neither `group` nor `mode`: edit the file"
+    );
     Ok(plan)
 }
 

@@ -53,15 +53,16 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// Takes the group and mode of the arguments. Fails if the app's file has its own, because either
-    /// choice could open a file that the other one protects.
-    pub fn with_access_of(self, arguments: &Description) -> Result<Description> {
-        let has_access = |app: &Description| app.group.is_some() || app.mode.is_some();
-        if !has_access(arguments) {
-            return Ok(self);
+    pub fn has_access(&self) -> bool {
+        self.group.is_some() || self.mode.is_some()
+    }
+
+    /// Takes the group and mode of the arguments, unless the app's file has either.
+    pub fn with_access_of(self, arguments: &Description) -> Description {
+        if self.has_access() {
+            return self;
         }
-        ensure!(!has_access(&self), "it has `group` or `mode`, so omit --group and --mode");
-        Ok(Description { group: arguments.group.clone(), mode: arguments.mode.clone(), ..self })
+        Description { group: arguments.group.clone(), mode: arguments.mode.clone(), ..self }
     }
 
     /// Returns the group and the mode of the rendered files.
@@ -343,11 +344,13 @@ mod tests {
         let parse =
             |text| remora_config::parse_as::<Description>(Path::new("app.yaml"), text).unwrap();
         let arguments = parse("{ group: web, mode: '0644' }");
-        let app = parse("{}").with_access_of(&arguments).unwrap();
-        assert_eq!(app.access().unwrap(), (Some("web"), Some("0644")));
-        for file in ["{ mode: '0440' }", "{ group: db }"] {
-            assert!(parse(file).with_access_of(&arguments).is_err(), "{file}");
-            assert!(parse(file).with_access_of(&parse("{}")).is_ok(), "{file}");
+        for (file, group, mode) in [
+            ("{}", Some("web"), "0644"),
+            ("{ mode: '0440' }", None, "0440"),
+            ("{ group: db }", Some("db"), "0640"),
+        ] {
+            let app = parse(file).with_access_of(&arguments);
+            assert_eq!(app.access().unwrap(), (group, Some(mode)), "{file}");
         }
     }
 
