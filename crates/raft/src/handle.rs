@@ -536,6 +536,11 @@ impl RaftHandle {
         self.inner.service.pressure().hung_for()
     }
 
+    /// Returns whether the last few writes of the log were slow.
+    pub fn is_disk_slow(&self) -> bool {
+        self.inner.service.pressure().is_slow()
+    }
+
     /// If this server's log has long lacked a committed entry, returns since when.
     pub fn behind_since(&self) -> Option<Instant> {
         self.inner.service.behind_since()

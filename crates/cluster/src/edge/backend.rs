@@ -223,6 +223,8 @@ impl Edge {
             applied: self.replica.snapshot().applied(),
             path,
             surveys: self.surveys.current(),
+            // A relay leaves a slow source itself.
+            is_slow: false,
         };
         Some(SourceState { status, closed })
     }

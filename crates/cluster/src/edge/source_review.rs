@@ -5,7 +5,7 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use remora_lifecycle::Backoff;
 use remora_rpc::RpcChannel;
@@ -19,6 +19,8 @@ use crate::replication::source_selection::{Fitness, HEAD_START, fitness, much_sl
 const PROBE_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// How long an agent that replicates from the leader looks for a less busy source.
 const LEADER_SEARCH: Duration = Duration::from_secs(5);
+/// The time between two searches for a source whose disk is not slow.
+const SLOW_PAUSE: Duration = Duration::from_secs(60);
 
 /// Why a source is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +75,7 @@ impl SourceReview<'_> {
         let mut may_leave_leader = self.may_leave_leader;
         loop {
             let is_unfit = |fitness| match fitness {
-                Fitness::Leaderless => true,
+                Fitness::Leaderless | Fitness::Slow => true,
                 Fitness::Leader => may_leave_leader && self.has_other_members(),
                 Fitness::Good => false,
             };
@@ -89,6 +91,10 @@ impl SourceReview<'_> {
                 _ = self.until_fitness(|fitness| fitness != current) => {}
                 offer = search.find(is_better) => return (offer, current),
                 () = sleep(LEADER_SEARCH), if is_leader => may_leave_leader = false,
+                () = sleep(LEADER_SEARCH), if current == Fitness::Slow => {
+                    // All may be slow, and must not be probed by every edge all the time.
+                    let _ = timeout(SLOW_PAUSE, self.until_fitness(|it| it != current)).await;
+                }
             }
         }
     }

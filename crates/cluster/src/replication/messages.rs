@@ -103,6 +103,9 @@ pub struct SourceStatus {
     /// The surveys that the receiver should answer. Older releases neither send nor read them.
     #[serde(deserialize_with = "if_sent")]
     pub surveys: Vec<Survey>,
+    /// The upstream applies each entry late, because its disk is slow. Older releases do not send it.
+    #[serde(deserialize_with = "if_sent")]
+    pub is_slow: bool,
 }
 
 /// The start of the snapshot of a view.

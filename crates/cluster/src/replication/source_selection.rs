@@ -71,6 +71,8 @@ pub fn order(mut all: Vec<SourceCandidate>, random: u64) -> Vec<SocketAddr> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fitness {
     Leaderless,
+    /// Its receivers see each write late, and so wait for their own.
+    Slow,
     /// It works, but is the busiest server.
     Leader,
     Good,
@@ -79,6 +81,8 @@ pub enum Fitness {
 pub fn fitness(status: &SourceStatus) -> Fitness {
     if status.last_contact > LEADERLESS {
         Fitness::Leaderless
+    } else if status.is_slow {
+        Fitness::Slow
     } else if status.leader == Some(status.id) {
         Fitness::Leader
     } else {

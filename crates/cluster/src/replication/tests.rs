@@ -24,7 +24,7 @@ use super::extent;
 use super::messages::{
     Extents, FollowedHistory, ReplicationFrame, ReplicationRequest, SourceStatus,
 };
-use super::source_selection::{Rank, SourceCandidate, Standing, order, rank, unsuitable};
+use super::source_selection::{Rank, SourceCandidate, Standing, fitness, order, rank, unsuitable};
 use crate::tests::extents::external_node;
 
 #[test]
@@ -56,6 +56,18 @@ fn frames_round_trip_and_garbage_is_an_error() {
         ReplicationFrame::decode(Bytes::from_static(&[3, 255, 255, 255, 255, 0, 0, 0, 0, 1]))
             .is_err()
     );
+}
+
+#[test]
+fn a_source_with_a_slow_disk_is_worse_than_the_leader_but_better_than_none() {
+    let follower = SourceStatus { leader: Some(NodeId(1)), ..SourceStatus::default() };
+    let worst_first = [
+        SourceStatus { last_contact: Duration::from_secs(60), ..follower.clone() },
+        SourceStatus { is_slow: true, ..follower.clone() },
+        SourceStatus { id: NodeId(1), ..follower.clone() },
+        follower,
+    ];
+    assert!(worst_first.is_sorted_by(|a, b| fitness(a) < fitness(b)));
 }
 
 #[test]

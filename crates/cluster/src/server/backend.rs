@@ -494,6 +494,7 @@ impl Server {
             applied: self.replica.snapshot().applied(),
             path: Vec::new(),
             surveys: self.surveys.open.current(),
+            is_slow: self.raft.is_disk_slow(),
         }
     }
 }

@@ -31,6 +31,9 @@ const LAZY: Duration = Duration::from_millis(50);
 const FULL_RETRY: Duration = Duration::from_secs(1);
 /// A write that takes this long has outlasted the leader's wait for its acknowledgment.
 const HUNG_AFTER: Duration = Duration::from_secs(3);
+/// The disk is slow if this many writes in a row take this long. A single one may meet a snapshot.
+const SLOW_WRITES: u64 = 3;
+const SLOW_WRITE: Duration = Duration::from_millis(500);
 
 /// Called once with the result, when the records are durable or have failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -93,6 +96,8 @@ pub struct FillLevel {
     syncs: Histogram,
     /// When the write in progress began.
     writing_since: Mutex<Option<Instant>>,
+    /// The slow writes since the last quick one.
+    slow_writes: AtomicU64,
 }
 
 impl Default for FillLevel {
@@ -107,6 +112,7 @@ impl Default for FillLevel {
             written: AtomicU64::default(),
             syncs: latencies(),
             writing_since: Mutex::default(),
+            slow_writes: AtomicU64::default(),
         }
     }
 }
@@ -149,6 +155,18 @@ impl FillLevel {
     /// hung.
     pub fn hung_for(&self) -> Option<Duration> {
         self.writing_since.lock().map(|since| since.elapsed()).filter(|time| *time >= HUNG_AFTER)
+    }
+
+    pub fn is_slow(&self) -> bool {
+        self.slow_writes.load(Ordering::Relaxed) >= SLOW_WRITES
+    }
+
+    fn end_write(&self) {
+        if self.writing_since.lock().take().is_some_and(|since| since.elapsed() >= SLOW_WRITE) {
+            self.slow_writes.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.slow_writes.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Returns the bytes written since the log was opened, and those that were added by `count`.
@@ -356,7 +374,7 @@ impl GroupCommit {
         loop {
             *self.pressure.writing_since.lock() = Some(Instant::now());
             let written = self.write(batch, FillLevel::update).await;
-            *self.pressure.writing_since.lock() = None;
+            self.pressure.end_write();
             match written {
                 Err(error) if error.is_full() => self.wait(batch, error).await?,
                 written => return written,
