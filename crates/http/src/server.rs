@@ -41,6 +41,7 @@ use crate::conn::work::Work;
 use crate::date::with_date;
 use crate::grpc_framing::is_grpc;
 use crate::handler::Handler;
+use crate::http2_limits::Http2Limits;
 use crate::listener::{Established, HttpListener, IncomingConnection};
 use crate::origin_check::{
     FROM_CHECK, FromCheck, HostRules, OriginVerdict as Origin, TrustedLocalClient,
@@ -384,20 +385,14 @@ fn http1(limits: &Limits) -> http1::Builder {
 }
 
 fn http2(limits: &Limits, executor: InlineExecutor) -> http2::Builder<InlineExecutor> {
-    let mut builder = http2::Builder::new(executor);
+    let header_bytes = u32::try_from(limits.header_bytes).unwrap_or(u32::MAX);
+    let mut builder = Http2Limits { header_bytes, ..Http2Limits::API }.hyper_server(executor);
+    // No pings: a client that is suspended for a while is not gone, and TCP detects dead hosts.
     builder
         .timer(TokioTimer::new())
-        .max_header_list_size(u32::try_from(limits.header_bytes).unwrap_or(u32::MAX))
         // See `add_date`.
         .auto_date_header(false)
-        .max_frame_size(limits::HTTP2_FRAME as u32)
-        // Otherwise each stream of a client with large windows takes 400 KB into the backlog.
-        .max_send_buf_size(limits::RESPONSE_CHUNK)
-        // No pings: a client that is suspended for a while is not gone, and TCP detects dead hosts.
-        .max_concurrent_streams(limits::HTTP2_STREAMS)
-        // After a pause of this agent, all calls of a client may have been cancelled before they are
-        // read. By default, 21 of them close the connection, and its watches with it.
-        .max_pending_accept_reset_streams(limits::HTTP2_STREAMS as usize);
+        .max_frame_size(limits::HTTP2_FRAME as u32);
     builder
 }
 

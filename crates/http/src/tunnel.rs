@@ -17,10 +17,10 @@ use http::{HeaderName, HeaderValue, Request, Response};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::Incoming;
+use hyper::client;
 use hyper::client::conn::TrySendError;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
-use hyper::{client, server};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -33,6 +33,7 @@ use crate::audit_log::{AuditLog, AuditedClient, request_report, take_report};
 use crate::body::in_progress::in_progress;
 use crate::conn::work::Work;
 use crate::handler::Handler;
+use crate::http2_limits::Http2Limits;
 use crate::read_ahead::ReadAhead;
 use crate::response::{Backlogs, Transport, budgeted};
 
@@ -59,24 +60,6 @@ impl ClientId {
     }
 }
 
-/// Applies the settings of both ends, whose builders share no trait. Many clients use one tunnel,
-/// so nothing that one of them does may stall or close it.
-macro_rules! configure {
-    ($builder:ident) => {
-        $builder
-            .timer(TokioTimer::new())
-            .keep_alive_interval(PING)
-            .keep_alive_timeout(SILENCE)
-            .initial_stream_window_size(limits::TUNNEL_STREAM_WINDOW)
-            .initial_connection_window_size(limits::TUNNEL_STREAM_WINDOW * limits::HTTP2_STREAMS)
-            // HTTP/2 counts more bytes for the same head, and the edge adds a token.
-            .max_header_list_size(2 * limits::HTTP_HEADERS as u32)
-            // Every client that hangs up resets a stream. h2 would take many resets for an attack.
-            .max_pending_accept_reset_streams(limits::HTTP2_STREAMS as usize)
-            .max_local_error_reset_streams(None)
-    };
-}
-
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The extension of a request whose body or response lasts as long as a client wants. The edge has
@@ -99,10 +82,12 @@ impl TunnelSender {
     /// Both futures are boxed, so that the client of h2 is compiled here, and not by each caller.
     pub fn open(stream: Connection) -> BoxFuture<'static, hyper::Result<Opened>> {
         let (executor, tasks) = mpsc::unbounded();
-        let mut http2 = client::conn::http2::Builder::new(DriverExecutor(executor));
-        configure!(http2)
-            .keep_alive_while_idle(true)
-            .initial_max_send_streams(limits::HTTP2_STREAMS as usize);
+        let mut http2 = Http2Limits::TUNNEL.hyper_client(DriverExecutor(executor));
+        http2
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING)
+            .keep_alive_timeout(SILENCE)
+            .keep_alive_while_idle(true);
         Box::pin(async move {
             let (sender, connection) = http2.handshake(TokioIo::new(stream)).await?;
             let connection = connection
@@ -201,10 +186,8 @@ pub fn serve_tunnel(
 }
 
 async fn serve(stream: Connection, handler: Handler, audit: AuditedClient, shutdown: Shutdown) {
-    let mut http2 = server::conn::http2::Builder::new(TokioExecutor::new());
-    configure!(http2)
-        .max_concurrent_streams(limits::HTTP2_STREAMS)
-        .max_send_buf_size(limits::RESPONSE_CHUNK);
+    let mut http2 = Http2Limits::TUNNEL.hyper_server(TokioExecutor::new());
+    http2.timer(TokioTimer::new()).keep_alive_interval(PING).keep_alive_timeout(SILENCE);
     let work = Work::default();
     let counted = work.clone();
     let backlogs = Backlogs::default();
