@@ -41,6 +41,8 @@ pub struct Owner<'a> {
 }
 
 impl Owner<'_> {
+    /// The size of an owner that is a compression pointer.
+    pub const POINTER_LEN: usize = 2;
     /// The queried name, in the case in which it was sent.
     pub const QUESTION: Owner<'static> = Owner { at: HEADER, name: &[] };
 }
@@ -94,6 +96,16 @@ impl<'a> Message<'a> {
     /// Marks the answer as valid for the client's subnet only.
     pub fn set_subnet_scoped(&mut self) {
         self.subnet_scoped = true;
+    }
+
+    /// Returns the number of bytes that still fit.
+    pub fn room(&self) -> usize {
+        self.limit.saturating_sub(self.out.len())
+    }
+
+    /// Returns the size of a later record's owner, if that is a name in the next `within` bytes.
+    pub fn owner_len(&self, name: &[u8], within: usize) -> usize {
+        pointer(self.out.len() + within).map_or(name.len(), |pointer| pointer.len())
     }
 
     /// Appends a record. Returns the offset of its body, or none if it doesn't fit.

@@ -21,6 +21,8 @@ pub struct RecordSet {
     /// Concatenated bodies of records and names.
     bytes: Vec<u8>,
     records: Vec<Record>,
+    /// The size of all records in a message, without those of their hosts.
+    records_len: usize,
     hosts: Vec<Host>,
     /// Bodies of additional records of the queried name.
     extra: Span,
@@ -134,6 +136,7 @@ impl RecordSet {
         let body = self.store(parts);
         let name_at = name_at as u16;
         self.weighted |= self.records.first().is_some_and(|first| first.weight != weight);
+        self.records_len += Owner::POINTER_LEN + body.len as usize;
         self.records.push(Record { body, weight, name_at, host, node: None });
     }
 
@@ -214,9 +217,20 @@ impl RecordSet {
         rng: &mut SmallRng,
     ) -> bool {
         let limit = self.most.map_or(limit, |most| most.min(limit)).min(self.records.len());
-        let mut whole = true;
+        // Each truncated answer has other targets, so HAProxy uses only those that come with an address.
+        let needs_addresses = !self.hosts.is_empty()
+            && self.records_len * limit > message.room() * self.records.len();
+        let (mut whole, mut reserved) = (true, 0);
         for nth in 0..limit {
             let Some(record) = self.draw(nth, rng) else { break };
+            if needs_addresses {
+                let len = Owner::POINTER_LEN + record.body.len as usize;
+                reserved += self.addresses_len(record, message, len);
+                if nth > 0 && len + reserved > message.room() {
+                    whole = false;
+                    break;
+                }
+            }
             let Some(at) = message.push(section, owner, record.body.of(&self.bytes)) else {
                 whole = false;
                 break;
@@ -226,9 +240,23 @@ impl RecordSet {
         if let Some(shuffle) = &mut self.shuffle {
             shuffle.put_back();
         }
-        whole &= self.write_hosts(message) || !self.chain;
+        let with_texts = whole || !needs_addresses;
+        whole &= self.write_hosts(message, with_texts) || !self.chain;
         let _ = push_all(message, Section::Additional, Owner::QUESTION, self.extra.of(&self.bytes));
         whole
+    }
+
+    /// Returns the size of the address records that a record of `len` bytes adds to the message.
+    fn addresses_len(&self, record: Record, message: &Message<'_>, len: usize) -> usize {
+        let host = record.host.and_then(|number| self.hosts.get(number as usize));
+        let Some(host) = host.filter(|host| host.wanted != HostRecords::All) else { return 0 };
+        let owner_len = message.owner_len(host.name.of(&self.bytes), len);
+        let (mut total, mut bodies) = (0, host.addresses.of(&self.bytes));
+        while let Some((body, rest)) = wire::first_body(bodies) {
+            total += owner_len + body.len();
+            bodies = rest;
+        }
+        total
     }
 
     /// Draws the next record from those that haven't been written yet.
@@ -264,7 +292,7 @@ impl RecordSet {
     }
 
     /// Writes the records of the wanted hosts and clears the list. Returns false if one didn't fit.
-    fn write_hosts(&mut self, message: &mut Message<'_>) -> bool {
+    fn write_hosts(&mut self, message: &mut Message<'_>, with_texts: bool) -> bool {
         let section = if self.chain { Section::Answer } else { Section::Additional };
         let mut whole = true;
         for number in self.wanted.drain(..) {
@@ -273,7 +301,9 @@ impl RecordSet {
             if host.wanted == HostRecords::All {
                 whole = whole && push_all(message, section, owner, host.addresses.of(&self.bytes));
             }
-            whole = whole && push_all(message, section, owner, host.texts.of(&self.bytes));
+            if with_texts {
+                whole = whole && push_all(message, section, owner, host.texts.of(&self.bytes));
+            }
             host.at = 0;
             host.wanted = HostRecords::Nothing;
         }

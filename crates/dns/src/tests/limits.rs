@@ -77,6 +77,16 @@ async fn additional_records_go_first_and_without_truncation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn each_target_of_a_truncated_answer_has_its_address() {
+    let mut fixture = large_service(&Config::default(), 600).await;
+    for size in [None, Some(600), Some(1232), Some(4096), Some(20_000)] {
+        let message = fixture.ask_by(&query("web.service.consul.", SRV, size), UDP).message;
+        assert!(message.metadata.truncation && message.answers.len() >= 3, "{size:?}");
+        assert_eq!(message.additionals.len(), message.answers.len(), "{size:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_huge_service_is_cut_fairly() {
     let mut fixture = large_service(&Config::default(), 3000).await;
     let reply = fixture.ask_by(&query("web.service.consul.", SRV, None), Channel::Tcp);
