@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use remora_identity::DataDir;
 use remora_lifecycle::{Level, Repeats, TaskContext, memory, run_blocking};
@@ -29,6 +29,9 @@ const VERSION: u8 = 1;
 const PIECE: usize = 256 * 1024;
 /// An older catalog is ignored: by then, its addresses may belong to other services.
 const MAX_AGE: Duration = Duration::from_hours(72);
+/// How long lookups wait for the first sync before the file serves them. It may list a database that
+/// is no longer the primary.
+const SYNC_WAIT: Duration = Duration::from_secs(2);
 /// The pause after a write. It doubles until the catalog has not changed for the longest one.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// How often a catalog without changes is written, so that it does not seem old after a crash.
@@ -98,13 +101,17 @@ impl CatalogFile {
             let (header, state) = decode_file(len, |offset, len| dir.read_catalog(offset, len))?;
             validate(header, state, owner, now).map(Some)
         };
+        let sync_deadline = Instant::now() + SYNC_WAIT;
         match run_blocking(read).await {
-            Ok(Ok(Some(Stored { state, age, was_open })))
-                if !edge.replica.lookup_snapshot().has_catalog() =>
-            {
-                tracing::debug!(?age, "serving the stored catalog until this agent has synced");
-                edge.replica.keep_last_catalog(state, age);
+            Ok(Ok(Some(Stored { state, age, was_open }))) => {
                 edge.was_open.store(was_open && !self.expects_acls, Ordering::Relaxed);
+                edge.selector.remember_members(Some(&state));
+                let _ = timeout_at(sync_deadline, edge.until_synced()).await;
+                if !edge.replica.lookup_snapshot().has_catalog() {
+                    tracing::debug!(?age, "serving the stored catalog until this agent has synced");
+                    edge.replica.keep_last_catalog(state, age + SYNC_WAIT);
+                }
+                edge.selector.remember_members(None);
             }
             Ok(Err(error)) => {
                 let file = self.dir.catalog_path();

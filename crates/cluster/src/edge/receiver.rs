@@ -196,6 +196,9 @@ impl ReplicationReceiver {
                 // Writes that wait there for a leader are given up.
                 self.upstream.send_modify(|last| last.iter_mut().for_each(|it| it.losses += 1));
             }
+            Reason::Unfit(Fitness::Slow) => {
+                tracing::warn!(%source, %successor, "the source's disk is slow: switching");
+            }
             Reason::Unfit(fitness) => self.has_left_leader |= fitness == Fitness::Leader,
             Reason::Unresponsive => tracing::warn!(
                 %source,
@@ -347,6 +350,6 @@ impl ReplicationReceiver {
         for subject in [subject::SOURCE, OTHER_CLUSTER, OUT_OF_MEMORY] {
             board.clear(subject);
         }
-        self.memory_report.update(state, self.sources.me.id(), &self.applier.options);
+        self.memory_report.update(&self.applier, self.sources.me.id());
     }
 }

@@ -54,7 +54,7 @@ use tokio::time::Instant;
 use remora_lifecycle::rng;
 use remora_model::{CallError, Member, Role, limits};
 use remora_replica::Replica;
-use remora_state::Extent;
+use remora_state::{Extent, State};
 
 use super::local_node::LocalNode;
 use super::receiver::CurrentSource;
@@ -76,6 +76,7 @@ pub struct Selector {
     /// never borrow `upstream` while holding this lock.
     peer_history: Mutex<PeerHistory>,
     slowness: Mutex<Slowness>,
+    stored: Mutex<Option<Arc<State>>>,
     suspicion: watch::Sender<Option<Suspicion>>,
     /// A random offset into the list of servers, which spreads the agents over equally good ones.
     server_offset: usize,
@@ -104,6 +105,7 @@ impl Selector {
             upstream,
             peer_history: Mutex::default(),
             slowness: Mutex::default(),
+            stored: Mutex::default(),
             suspicion: watch::Sender::new(None),
             server_offset: rng::random_range(0..limits::SERVERS),
         }
@@ -189,14 +191,18 @@ impl Selector {
         self.replica.snapshot().servers().map(|member| member.peer_addr).collect()
     }
 
+    /// Takes the candidates from a stored catalog that lookups do not use yet. It lists the relays, which
+    /// may be the only agents that a firewall lets this one reach.
+    pub fn remember_members(&self, stored: Option<&State>) {
+        *self.stored.lock() = stored.cloned().map(Arc::new);
+    }
+
     /// Returns the members that this agent may replicate from, and the `configured` addresses, in
     /// the order in which to try them.
     pub fn candidates(&self, configured: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let (me, mut state, now) = (self.me.id(), self.replica.snapshot(), Instant::now());
         if !state.is_bootstrapped() {
-            // Before the first sync, use the catalog that was stored on disk. It lists the relays,
-            // which may be the only agents that a firewall lets this one reach.
-            state = self.replica.lookup_snapshot();
+            state = self.stored.lock().clone().unwrap_or_else(|| self.replica.lookup_snapshot());
         }
         let leader = self.upstream.borrow().as_ref().and_then(|upstream| upstream.status.leader);
         let can_feed = |member: &Member| match member.role {
