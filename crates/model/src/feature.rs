@@ -103,6 +103,10 @@ pub enum Feature {
     Slots,
     /// The end of a rotation marks the last backup as outdated.
     OutdatedBackup,
+    /// Servers record whether the apps of a stopped edge have ended with it.
+    EndedApps,
+    /// The failed check of a lost agent says whether another host may have its address.
+    TakenAddress,
 }
 
 impl Feature {
@@ -129,7 +133,8 @@ impl Feature {
             | ImportedTokens => 7,
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
             | ReturningServers | Surveys | BackupTime => 8,
-            RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup => 9,
+            RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup
+            | EndedApps | TakenAddress => 9,
         }
     }
 }
@@ -189,6 +194,8 @@ mod tests {
             (RegistrationByPolicy, 9),
             (Slots, 9),
             (OutdatedBackup, 9),
+            (EndedApps, 9),
+            (TakenAddress, 9),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

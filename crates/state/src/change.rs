@@ -129,7 +129,7 @@ impl Changes {
                     | Change::Name(NameChange::TokenServices(..))
                     | Change::Name(NameChange::MemberToken(..))
                     | Change::Name(NameChange::TokenTracked(..))
-                    | Change::Name(NameChange::LostAt(..))
+                    | Change::Name(NameChange::LostAt(..) | NameChange::AppsEnded(_))
                     | Change::Name(NameChange::Exclusion(..) | NameChange::TokenCreated(..))
                     | Change::Name(NameChange::TokenName(..) | NameChange::FormerServer(..))
                     | Change::Name(NameChange::TokenServer(..))

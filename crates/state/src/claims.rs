@@ -120,6 +120,9 @@ pub enum NameChange {
     TokenRegistersByPolicy(TokenId),
     /// Whether a member has joined with such a token.
     MemberRegistersByPolicy(NodeId, bool),
+    /// A member's apps have ended with its clean stop. The row lasts as long as its claim is released.
+    /// Servers only, from `Feature::EndedApps` on.
+    AppsEnded(NodeId),
 }
 
 /// The tables of claims, of service limits, and of the tokens that members joined with.
@@ -140,6 +143,7 @@ pub(super) struct Names {
     pub tokens_by_policy: OrdSet<TokenId>,
     /// A set, as a map for the sake of `table_diff`.
     pub members_by_policy: OrdMap<NodeId, ()>,
+    pub apps_ended: OrdSet<NodeId>,
 }
 
 impl Names {
@@ -147,6 +151,9 @@ impl Names {
         match change {
             NameChange::Claim(id, row) => {
                 put_row(&mut self.claims, id, row.as_ref());
+                if row.as_ref().is_none_or(|claim| !claim.released) {
+                    self.apps_ended.remove(id);
+                }
                 touch.topics.insert(Topic::Claims);
             }
             NameChange::MemberServices(id, row) => {
@@ -181,6 +188,7 @@ impl Names {
             NameChange::FormerServer(name, row) => {
                 put_row(&mut self.former_servers, name, row.as_ref());
             }
+            NameChange::AppsEnded(id) => _ = self.apps_ended.insert(*id),
             NameChange::LostAt(id, index) => _ = self.lost_at.insert(*id, *index),
         }
     }

@@ -172,6 +172,16 @@ impl State {
             && self.claim(member.id).map_or_else(has_said_so, |claim| claim.released)
     }
 
+    /// Returns true if the member has left or was drained before its stop, or has stopped with the app
+    /// that it ran. Only servers know that.
+    pub fn have_apps_ended(&self, id: NodeId) -> bool {
+        self.names.apps_ended.contains(&id)
+    }
+
+    pub(crate) fn has_stopped_check(&self, node: &Folded) -> bool {
+        self.check(node, STOPPED_CHECK).is_some_and(|check| check.status == Health::Critical)
+    }
+
     /// Returns the former members that were removed for their silence after `index`. Only servers
     /// know when that was.
     pub fn members_lost_after(&self, index: Index) -> impl Iterator<Item = &Arc<Member>> {

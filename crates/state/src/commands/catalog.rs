@@ -5,7 +5,7 @@ use std::sync::Arc;
 use remora_model::{CheckDef, Feature, Folded, Health, NodeId, ServiceDef, Source, limits};
 
 use super::change_set::ChangeSet;
-use super::{capacity, members, names, node_ids, take_over};
+use super::{capacity, members, names, node_ids, take_over, taken_address};
 use crate::State;
 use crate::catalog::agent_health::{ABSENT, LEFT, PRESENCE_CHECK, STOPPED_CHECK, presence_check};
 use crate::change::Change;
@@ -61,6 +61,9 @@ fn put_node(change_set: &mut ChangeSet<'_>, def: &NodeDef) -> Result<(), Command
     }
     if def.agent.is_some() && old.as_ref().is_some_and(|old| state.is_mirrored_node(old)) {
         take_over::node(change_set, &name);
+    }
+    if old.is_none_or(|old| old.def.address != def.address) {
+        taken_address::review_address(change_set, &name, &def.address);
     }
     store_node(change_set, def);
     Ok(())
@@ -226,6 +229,7 @@ pub(super) fn mark_failed(
             let def = presence_check();
             put_check(change_set, &node, &def, Health::Critical, ABSENT, Source::System)?;
         }
+        taken_address::review_lost(change_set, &node);
     }
     Ok(Outcome::Done)
 }

@@ -210,8 +210,14 @@ fn write(
     }
     catalog::apply_op(change_set, ops)?;
     if releases {
+        // An agent whose apps go on leaves its node in service.
+        let state = change_set.state();
+        let have_ended = !state.is_alive(member) || state.has_stopped_check(&node);
         remove_if_empty(change_set, &node);
         put(change_set, id, NameClaim { released: true, challenge: None, ..row });
+        if have_ended && base.supports(Feature::EndedApps) {
+            change_set.push(Change::Name(NameChange::AppsEnded(id)));
+        }
     }
     Ok(Outcome::Done)
 }

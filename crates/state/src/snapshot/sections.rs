@@ -99,9 +99,10 @@ const TOKEN_NAMES: u8 = 145;
 const FORMER_SERVERS: u8 = 146;
 /// Absent until a backup was saved at feature level 8.
 const LAST_BACKUP: u8 = 147;
-/// Both are absent below feature level 9.
+/// All three are absent below feature level 9.
 const TOKEN_SERVERS: u8 = 148;
 const TOKENS_BY_POLICY: u8 = 149;
+const APPS_ENDED: u8 = 150;
 
 /// Writes every row of a part of the state.
 pub(super) fn write(
@@ -170,6 +171,7 @@ pub(super) fn write(
             state.last_backup.iter().try_for_each(|time| out.row(LAST_BACKUP, time))?;
             state.names.token_servers.iter().try_for_each(|row| out.row(TOKEN_SERVERS, &row))?;
             state.names.tokens_by_policy.iter().try_for_each(|id| out.row(TOKENS_BY_POLICY, id))?;
+            state.names.apps_ended.iter().try_for_each(|id| out.row(APPS_ENDED, id))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -312,6 +314,9 @@ impl Tables {
             TOKEN_SERVERS => load(rows, &mut self.state.names.token_servers),
             TOKENS_BY_POLICY => each(rows, |id: TokenId| {
                 self.state.names.tokens_by_policy.insert(id);
+            }),
+            APPS_ENDED => each(rows, |id: NodeId| {
+                self.state.names.apps_ended.insert(id);
             }),
             LAST_BACKUP => each(rows, |time| self.state.last_backup = Some(time)),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
