@@ -1,15 +1,16 @@
 //! Schedules health checks.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Semaphore, broadcast, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use remora_lifecycle::{Shutdown, TaskContext, Tasks};
-use remora_model::{CheckDef, Folded, Health, limits};
+use remora_model::{CheckDef, CheckKind, Folded, Health, Target, limits};
 use remora_net::dial::Dialer;
 use remora_telemetry::Metrics;
 
@@ -23,6 +24,12 @@ use super::tls::TlsTable;
 /// Longest interval between the probes of an app that was just started.
 const STARTUP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A probe of an instance that has been open for this long is reported as slow, before its result.
+const SLOW_PROBE: Duration = Duration::from_millis(1500);
+/// That lasts until a probe ends within this time, so an app under load does not cause two writes for
+/// each probe.
+const PROMPT_PROBE: Duration = Duration::from_secs(1);
+
 /// A check update: a status that has changed, or new output for one that hasn't.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckUpdate {
@@ -31,6 +38,8 @@ pub struct CheckUpdate {
     pub output: String,
     /// Every failure since the last good result of this probe was a timeout.
     pub only_timeouts: bool,
+    /// The probe is still open after [`SLOW_PROBE`], or none has been prompt since one was.
+    pub is_slow: bool,
     /// Identifies the start of the probe that sent this update. See [`Runner::is_current`].
     start: u64,
 }
@@ -229,6 +238,18 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
     let (mut starting, mut failed_at) = (known.is_none_or(|it| it == Health::Critical), None);
     // A failure other than a timeout has occurred since the last good result.
     let mut has_failed = false;
+    let mut is_slow = false;
+    // A UDP check passes by waiting for its whole timeout.
+    let is_udp = matches!(&def.kind, CheckKind::Probe { target, .. } if matches!(**target, Target::Udp { .. }));
+    let may_be_slow = def.service_id.is_some() && !is_udp;
+    let update = |status, output, only_timeouts, is_slow| CheckUpdate {
+        check: def.id.clone(),
+        status,
+        output,
+        only_timeouts,
+        is_slow,
+        start,
+    };
     let mut next = started;
     let mut gap = early;
     let mut trigger = shared.trigger.rounds.subscribe();
@@ -239,7 +260,24 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         let probed = Instant::now();
         let dialer = shared.tls.dialer(&shared.dialer, service.as_ref(), &def.id).await;
         shared.tls.report(&shared.status_board);
-        let result = probe.run(&dialer).await;
+        let mut running = pin!(probe.run(&dialer));
+        let result = match timeout(SLOW_PROBE, &mut running).await {
+            Ok(result) => result,
+            Err(_) => {
+                if let Some((status, output)) = &reported
+                    && *status != Health::Critical
+                    && may_be_slow
+                    && !is_slow
+                {
+                    // Without waiting, because the probe's own timeout runs meanwhile.
+                    let slow = update(*status, output.clone(), false, true);
+                    is_slow = shared.findings.try_send(slow).is_ok();
+                }
+                running.await
+            }
+        };
+        let is_prompt_again = is_slow && probed.elapsed() < PROMPT_PROBE;
+        is_slow &= !is_prompt_again;
         let is_timeout = result.as_ref().is_err_and(ProbeError::is_timeout);
         let (result, output) = result.unwrap_or_else(|error| (Health::Critical, error.to_string()));
         has_failed = result == Health::Critical && (has_failed || !is_timeout);
@@ -273,11 +311,11 @@ async fn watch(shared: Shared, running: Running, probe: Probe, known: Option<Hea
         gap = probe.interval;
         shared.times.ran(&def.id, next);
         // The status may differ from the result: a bad result may cause only a warning.
-        let Some(status) = to_report else { continue };
+        let current = reported.as_ref().filter(|_| is_prompt_again).map(|(status, _)| *status);
+        let Some(status) = to_report.or(current) else { continue };
         reported = Some((status, output.clone()));
         let only_timeouts = is_timeout && !has_failed;
-        let finding = CheckUpdate { check: def.id.clone(), status, output, only_timeouts, start };
-        if shared.findings.send(finding).await.is_err() {
+        if shared.findings.send(update(status, output, only_timeouts, is_slow)).await.is_err() {
             return;
         }
     }

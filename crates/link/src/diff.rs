@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use remora_model::{Folded, Health, ORIGIN, ServiceDef, Source, has_only_timeouts};
+use remora_model::{Folded, Health, ORIGIN, ServiceDef, Source, is_check_silent};
 use remora_state::{CatalogOp, State, reserved_output};
 
 use crate::LinkConfig;
@@ -111,7 +111,7 @@ fn changed_checks<'a>(
         local.check(node, &check.def.id).is_none_or(|row| {
             *row.def != check.def
                 || row.status != check.status
-                || has_only_timeouts(&row.output) != has_only_timeouts(&check.output)
+                || is_check_silent(&row.output) != is_check_silent(&check.output)
                 || outputs == Outputs::Compare && *row.output != *check.output
         })
     });

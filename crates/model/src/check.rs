@@ -312,6 +312,25 @@ pub fn has_only_timeouts(output: &str) -> bool {
     output.ends_with(ONLY_TIMEOUTS)
 }
 
+/// Ends the output of a probe that is not critical, from when it keeps its agent waiting until it
+/// responds promptly again.
+const SLOW: &str = " (the check responds slowly, or not at all)";
+
+/// Returns whether a probe's output says that its instance is slow or silent.
+pub fn is_check_silent(output: &str) -> bool {
+    output.ends_with(SLOW) || has_only_timeouts(output)
+}
+
+/// Returns the output with or without the mark of a slow probe, whatever an app has put into it.
+pub fn mark_slow(mut output: String, is_slow: bool) -> String {
+    if is_slow {
+        output.push_str(SLOW);
+    } else if output.ends_with(SLOW) {
+        output.push('\n');
+    }
+    output
+}
+
 /// Returns the output for which [`has_only_timeouts`] is as given, whatever an app has put into it.
 pub fn mark_only_timeouts(mut output: String, only_timeouts: bool) -> String {
     if only_timeouts {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_health::Deadlines;
-use remora_model::{CheckKind, Health, Source, has_only_timeouts};
+use remora_model::{CheckKind, Health, Source, is_check_silent};
 
 use super::latest_results::LatestResults;
 use super::local_state::Check;
@@ -112,8 +112,7 @@ impl CheckTimers {
         self.latest.put(&id, status, &output);
         self.deferred.remove(&id);
         // Upstreams act on that mark as they do on the status.
-        if check.status != status || has_only_timeouts(&check.output) != has_only_timeouts(&output)
-        {
+        if check.status != status || is_check_silent(&check.output) != is_check_silent(&output) {
             check.status = status;
             check.output = output;
             self.update_deregistration(check, now);

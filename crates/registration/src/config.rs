@@ -9,7 +9,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use remora_health::{CheckTls, TlsTable};
-use remora_model::{Folded, CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
+use remora_model::{CheckDef, Folded, Health, NodeName, ServiceDef, SortedMap, Source};
 use remora_state::{NodeDef, PRESENT, State, presence_check};
 
 use super::local_state::{Check, Edit, LocalState};

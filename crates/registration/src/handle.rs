@@ -1,6 +1,7 @@
 //! The handle to this agent's registrations.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{SetOnce, mpsc, oneshot};
@@ -97,6 +98,12 @@ impl Registration {
     /// lacks them. Whatever authorizes a change of them must read this.
     pub fn with_pending(&self, state: Arc<State>) -> Arc<State> {
         self.latest.overlay_rows(state)
+    }
+
+    /// Returns whether the cluster lacks changes that this agent has accepted. They are sent in order,
+    /// so that includes one which has just succeeded.
+    pub fn has_pending_changes(&self) -> bool {
+        self.latest.has_pending.load(Ordering::Relaxed)
     }
 
     /// Registers an instance on this node. It replaces the whole definition: fields that are left

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 
@@ -24,6 +25,8 @@ pub(super) struct LatestResults {
     /// At most one result per check, with the usual limit of its output.
     results: Arc<Mutex<Results>>,
     unseen_rows: Arc<Mutex<Arc<[CatalogOp]>>>,
+    /// Some changes were accepted without the cluster, and have not been sent since.
+    pub(super) has_pending: Arc<AtomicBool>,
 }
 
 impl LatestResults {

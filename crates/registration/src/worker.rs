@@ -53,7 +53,7 @@ use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::{Gate, Level, TaskContext, subject};
 use remora_model::{
     CheckDef, CheckKind, Folded, Health, Index, NodeId, Source, has_only_timeouts, limits,
-    mark_only_timeouts,
+    mark_only_timeouts, mark_slow,
 };
 use remora_state::{CatalogOp, CommandRejected, Outcome, State, Topic};
 use remora_telemetry::Metrics;
@@ -378,7 +378,8 @@ impl Worker {
         // check's previous status. A probe that was restarted does not know of earlier failures.
         let was_usable = check.status != Health::Critical || has_only_timeouts(&check.output);
         let only_timeouts = result.only_timeouts && result.status == Health::Critical && was_usable;
-        let output = mark_only_timeouts(result.output, only_timeouts);
+        let is_slow = result.is_slow && result.status != Health::Critical;
+        let output = mark_only_timeouts(mark_slow(result.output, is_slow), only_timeouts);
         self.record_result(result.check, result.status, output, Instant::now());
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -185,6 +186,7 @@ impl Worker {
         let pending = self.local.pending.rows();
         let ops = pending.union(&self.sync.unseen).flat_map(|row| row.ops(&self.local));
         self.timers.latest.set_unseen_rows(ops.collect());
+        self.timers.latest.has_pending.store(self.local.pending.has_due(), Ordering::Relaxed);
         if !self.local.pending.has_refused() {
             self.sync.refusal = None;
         }
