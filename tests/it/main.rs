@@ -61,6 +61,7 @@ mod limits;
 mod locks;
 mod logging;
 mod logins;
+mod lost_agents;
 mod main_job;
 mod membership;
 mod names;

@@ -10,6 +10,7 @@ mod passive_health;
 mod peak_ewma;
 mod recent_requests;
 mod retry_budget;
+pub mod silence;
 #[cfg(test)]
 mod tests;
 mod weights;

@@ -4,9 +4,11 @@ pub(crate) mod convert;
 pub(crate) mod endpoint_peer;
 pub(crate) mod http1;
 pub(crate) mod http2;
+mod tally;
 mod timers;
 pub(crate) mod transfer;
 pub(crate) mod tunnel;
+mod turns;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -25,12 +27,16 @@ use crate::upstream::Upstream;
 use crate::upstream::pool::Pool;
 use crate::upstream::queue::PickedInstance;
 use endpoint_peer::EndpointPeer;
+use tally::Tally;
 use transfer::{RequestBody, Transfer, TransferError};
 
 /// Delay before a client's half-close is passed on to the instance. Many servers treat a half-close
 /// as a disconnect. But busybox' wget and `nc -N`, for example, only mean that the request is
 /// complete.
 const HALF_CLOSE_DELAY: Duration = Duration::from_secs(1);
+/// A client that half-closes because its request is complete does so within this time. A later close
+/// means that it has given up.
+const PROMPT_CLOSE: Duration = Duration::from_millis(50);
 /// A client that keeps an instance waiting for this long in total may trigger a timeout there.
 const STALL_TIME: Duration = Duration::from_secs(1);
 
@@ -46,6 +52,7 @@ pub(crate) struct Exchange<'x> {
     half_close: HalfClose,
     /// The total time for which the instance had to wait for the client.
     client_delay: Duration,
+    tally: Tally,
 }
 
 /// An HTTP/1 client's close of its sending side.
@@ -76,7 +83,12 @@ pub(crate) struct Attempt {
     phase: Phase,
     /// The instance has rejected the request, or responded before it was sent completely.
     may_have_unread_body: bool,
+    /// Completes when the attempt has to end, or should be retried.
     closing: Option<BoxFuture<'static, Fault>>,
+    /// When to ask the kernel whether the instance's host has acknowledged the request.
+    host_check: Option<Instant>,
+    /// When the response began, on the upstream's clock, and how long the instance took for it.
+    pub responded: (Duration, Duration),
 }
 
 #[derive(PartialEq, Eq)]
@@ -132,6 +144,8 @@ impl Attempt {
             phase: Phase::Waiting,
             may_have_unread_body: false,
             closing: None,
+            host_check: None,
+            responded: Default::default(),
         }
     }
 
@@ -200,6 +214,7 @@ impl<'x> Exchange<'x> {
             timer,
             half_close: HalfClose::No,
             client_delay: Duration::ZERO,
+            tally: Tally::default(),
         }
     }
 
@@ -258,7 +273,7 @@ impl<'x> Exchange<'x> {
     }
 
     /// Sends the request until the final response begins. Passes interim responses to the client.
-    /// May be called again after `Fault::TryTimeout`.
+    /// May be called again after `Fault::TryTimeout` and `Fault::Silent`.
     pub(crate) async fn response(&mut self, attempt: &mut Attempt) -> Result<Response, Stop> {
         self.run(attempt, |this, attempt, cx| {
             loop {
@@ -307,6 +322,7 @@ impl<'x> Exchange<'x> {
         self.body.release();
         attempt.phase = Phase::Body;
         attempt.deadline = None;
+        attempt.host_check = None;
         attempt.download = Transfer::new(response.has_body);
         attempt.download.has_progressed = true;
         self.client.push_head(response).map_err(Stop::Client)?;
@@ -416,6 +432,10 @@ impl<'x> Exchange<'x> {
         match self.client.poll_closed(cx) {
             Poll::Ready(Break::Closed) if attempt.upload_state != UploadState::Running => {
                 self.half_close = HalfClose::Due(Instant::now() + HALF_CLOSE_DELAY);
+                let is_unanswered = attempt.phase < Phase::Body && !attempt.upload.has_progressed;
+                if is_unanswered && self.waited(attempt) > PROMPT_CLOSE {
+                    self.count_abandoned();
+                }
                 Ok(())
             }
             Poll::Ready(Break::Closed) | Poll::Pending => Ok(()),

@@ -1,7 +1,8 @@
 //! The rules that all protocols share: what counts against an instance, what is retried, and when
 //! open connections are closed.
 //!
-//! Slowness is no fault, and neither is anything that a client does.
+//! Slowness is no fault, and neither is anything that a client does. `balance/silence.rs` has the
+//! rules for an instance that stops answering.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::time::Duration;
@@ -75,6 +76,8 @@ pub(crate) enum Fault {
     Unavailable,
     /// No response came within `try_timeout`.
     TryTimeout,
+    /// No response has come yet, and the instance's check is silent too.
+    Silent,
     /// No response came within `timeout`.
     Timeout,
     /// No byte moved within `idle`.
@@ -136,6 +139,7 @@ impl Fault {
             | Fault::BrokenResponse
             | Fault::Unavailable
             | Fault::TryTimeout
+            | Fault::Silent
             | Fault::Timeout => Outcome::Bad,
             Fault::Refused | Fault::Cancelled => Outcome::Refused,
             Fault::Unprocessed
@@ -158,10 +162,13 @@ impl Fault {
             _ if has_client_closed => Retry::Never,
             Fault::Dropped | Fault::Unavailable => Retry::OtherInstance,
             // The instance may still be at work. A second DELETE would find nothing to delete.
-            Fault::TryTimeout | Fault::Drained if repeatable == Repeatable::Safe => {
+            Fault::TryTimeout | Fault::Silent | Fault::Drained
+                if repeatable == Repeatable::Safe =>
+            {
                 Retry::OtherInstance
             }
             Fault::TryTimeout
+            | Fault::Silent
             | Fault::Drained
             | Fault::BrokenResponse
             | Fault::Cancelled
@@ -180,6 +187,7 @@ impl Fault {
             Fault::BrokenResponse => "its response is incomplete",
             Fault::Unavailable => "it is unavailable",
             Fault::TryTimeout => "it took longer than `try_timeout`",
+            Fault::Silent => "it is silent, and so is its health check",
             Fault::Timeout => "it took longer than `timeout`",
             Fault::Idle => "the connection was idle for longer than `idle`",
             Fault::Drained => "the instance has left the upstream",
@@ -227,6 +235,8 @@ pub(crate) enum Standing {
     Healthy,
     /// One of its checks fails.
     Failing,
+    /// Its checks have only timed out.
+    TimedOut,
     /// Its agent is unreachable, which says nothing about the instance.
     AgentLost,
     /// Its agent has stopped without a drain, which says as little. The cluster soon removes it.
@@ -239,13 +249,18 @@ pub(crate) enum Standing {
 
 impl Standing {
     /// Returns the time after which the instance's open connections are closed; none for never.
-    pub(crate) fn drain_time(self, config: &UpstreamConfig) -> Option<Duration> {
+    /// `is_guess`: they were opened while its agent was lost, or by the catalog on disk. A pool would
+    /// keep them even if they lead to a former primary.
+    pub(crate) fn drain_time(self, config: &UpstreamConfig, is_guess: bool) -> Option<Duration> {
         match self {
             Standing::Healthy | Standing::Stopping => None,
-            Standing::Failing | Standing::AgentLost | Standing::AgentStopped => {
-                config.close_on_failed_check.then_some(Duration::ZERO)
-            }
+            Standing::Failing | Standing::Left if is_guess => Some(Duration::ZERO),
             Standing::Left => Some(config.timeouts.drain),
+            _ if config.close_on_failed_check => Some(Duration::ZERO),
+            Standing::Failing
+            | Standing::TimedOut
+            | Standing::AgentLost
+            | Standing::AgentStopped => is_guess.then_some(config.timeouts.drain),
         }
     }
 }

@@ -89,9 +89,13 @@ pub(crate) async fn forward(
             // The next request can be found only if this one was read to its end.
             let keep_alive = request.client.keep_alive && exchange.body.is_read;
             let recipient = Recipient { keep_alive, ..request.client };
+            if !exchange.is_counted() {
+                upstream.record_failure(&failure);
+            }
             Box::pin(send_failure(&report, &failure, recipient, exchange.client)).await
         }
         Err(NoResponse::StreamReset(code)) => {
+            exchange.count_error(&Break::StreamReset(code));
             report.response(502, None);
             report.log(502, None);
             if request.client.is_grpc {
@@ -99,7 +103,10 @@ pub(crate) async fn forward(
             }
             End::Aborted(Break::StreamReset(code))
         }
-        Err(NoResponse::ClientGone(cause)) => End::Aborted(cause),
+        Err(NoResponse::ClientGone(cause)) => {
+            exchange.count_abandoned();
+            End::Aborted(cause)
+        }
     }
 }
 
@@ -112,6 +119,7 @@ pub(crate) async fn reject(
     client: &mut dyn Client,
 ) -> End {
     let report = Report { upstream, caller, request: None, begun: Instant::now() };
+    upstream.record_failure(failure);
     send_failure(&report, failure, recipient, client).await
 }
 
@@ -154,6 +162,12 @@ async fn pass_response(
     let is_open = has_body && Outcome::of_status(status) == Outcome::Good;
     let head_status = if is_grpc && !has_body { grpc::status(&response.head) } else { None };
     report.response(status, Some(&attempt.picked.target));
+    // The client has also waited for the earlier attempts.
+    let (now, latency) = attempt.responded;
+    exchange.count_response(now, latency + (attempt.begun - report.begun));
+    if status >= 500 {
+        exchange.count_error(&format_args!("an instance responded with {status}"));
+    }
     let delivered = exchange.deliver(&mut attempt, response).await;
     report.log(status, Some(&attempt.picked.target));
 
@@ -173,6 +187,9 @@ async fn pass_response(
     };
     if let Some(status) = grpc_status {
         report.grpc_status(status);
+        if grpc::is_server_error(status) {
+            exchange.count_error(&format_args!("an instance responded with {status}"));
+        }
     }
     if is_open {
         let outcome = grpc_status.map_or(Outcome::Good, Outcome::of_grpc_status);
@@ -227,12 +244,19 @@ async fn abort(
 ) -> End {
     let (cause, reason) = match stop {
         Stop::Client(cause) => {
+            // A client may leave a stream or a download whenever it likes.
+            if is_grpc && grpc::is_past_deadline(&exchange.request.head, report.begun.elapsed()) {
+                exchange.count_error(&"the call has reached its client's deadline");
+            }
             attempt.instance.abort(&cause);
             return End::Aborted(cause);
         }
         Stop::Instance(cause) => (cause.clone(), cause.to_string()),
         Stop::Expired(fault) => (Break::Closed, fault.description().to_owned()),
     };
+    if !exchange.has_client_closed() {
+        exchange.count_error(&format_args!("the response is incomplete: {reason}"));
+    }
     let service = &exchange.upstream.label;
     let instance = attempt.picked.target.address();
     drop(attempt);

@@ -20,6 +20,7 @@ mod reuse;
 mod robust;
 mod scene;
 mod shares;
+mod silence;
 mod slowness;
 mod sticky;
 mod tcp;

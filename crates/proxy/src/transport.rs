@@ -1,7 +1,7 @@
 //! Connections to clients and endpoints, below HTTP.
 
 pub(crate) mod connect;
-pub(crate) mod http2;
+pub(crate) mod dark_host;
 pub(crate) mod idle_timeout;
 pub(crate) mod socket;
 pub(crate) mod stream;

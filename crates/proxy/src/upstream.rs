@@ -12,10 +12,11 @@ pub(crate) mod pool;
 pub(crate) mod queue;
 pub(crate) mod route;
 pub(crate) mod starter;
+pub(crate) mod suspects;
 pub(crate) mod traffic;
 pub(crate) mod versions;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -39,6 +40,7 @@ use eligibility::Eligibility;
 use endpoint::{EndpointKey, EndpointTarget, WeightedTarget};
 use metrics::UpstreamMetrics;
 use queue::Queue;
+use suspects::{Comparison, InstanceId};
 
 /// Interval at which a client that connects during the agent's start checks for an instance.
 pub(crate) const STARTUP_POLL: Duration = Duration::from_millis(20);
@@ -62,6 +64,7 @@ pub(crate) struct Upstream {
     pub retry_budget: RetryBudget,
     pub queue: Queue,
     pub departed: DepartedTargets,
+    pub comparison: Arc<Comparison>,
     set: InstanceSet,
     epoch: Instant,
 }
@@ -77,6 +80,8 @@ struct InstanceSet {
     failed_at: Mutex<Option<Instant>>,
     /// Why a target may have healthy instances that the set lacks.
     unreadable: ArcSwapOption<Failure>,
+    /// The instances are critical, and are used for lack of others.
+    fails_open: AtomicBool,
 }
 
 /// The instances of an upstream that get calls.
@@ -85,6 +90,10 @@ pub(crate) struct Instances {
     pub endpoints: Vec<(Tier, Endpoint)>,
     /// That of the endpoints which are tried first.
     pub eligibility: Eligibility,
+    /// Nobody vouches for the endpoints: their agents are lost, or the catalog is the one on disk.
+    pub is_guess: bool,
+    /// The instances whose checks are slow or silent.
+    pub silent_checks: BTreeSet<InstanceId>,
     /// The number of instances in each tier, the unhealthy ones too.
     pub registered: BTreeMap<Tier, usize>,
     /// The first target whose service this agent may not read.
@@ -132,6 +141,7 @@ impl Upstream {
             retry_budget: RetryBudget::default(),
             queue: Queue::default(),
             departed: DepartedTargets::default(),
+            comparison: Arc::default(),
             set: InstanceSet::default(),
             epoch: Instant::now(),
         }
@@ -142,6 +152,7 @@ impl Upstream {
     pub(crate) fn inherit(&mut self, predecessor: &Upstream) {
         self.epoch = predecessor.epoch;
         self.meter.recent = predecessor.meter.recent.clone();
+        self.comparison = predecessor.comparison.clone();
         let successors = predecessor.targets_by_priority().into_iter().map(|(priority, target)| {
             let target = Arc::new(target.successor(self.meter.instance(&target.endpoint)));
             let weight = target.endpoint.weight;
@@ -184,6 +195,10 @@ impl Upstream {
     /// Returns the number of healthy instances.
     pub(crate) fn len(&self) -> usize {
         self.set.current.load().as_ref().map_or(0, |set| set.len())
+    }
+
+    pub(crate) fn fails_open(&self) -> bool {
+        self.set.fails_open.load(Ordering::Relaxed)
     }
 
     /// Returns the healthy instances.
@@ -249,7 +264,7 @@ impl Upstream {
             tracing::debug!(%service, %instance, %reason, "cannot connect");
             self.meter.connect_failures.inc();
             match kind {
-                ConnectErrorKind::Local => self.meter.limited(self.now()),
+                ConnectErrorKind::Local => {}
                 // The caller offers HTTP/2 next.
                 ConnectErrorKind::NoProtocol if alpn == Alpn::Http1 => {}
                 _ => self.record_unreachable(target, reason),
@@ -293,10 +308,15 @@ impl Upstream {
         let old = self.targets();
         let mut known: HashMap<EndpointKey<'_>, &Arc<EndpointTarget>> =
             old.iter().map(|target| (EndpointKey::of(&target.endpoint), target)).collect();
-        let endpoints = instances.endpoints.iter();
-        let kept: Vec<Option<Arc<EndpointTarget>>> = endpoints
-            .map(|(_, endpoint)| known.remove(&EndpointKey::of(endpoint)).cloned())
-            .collect();
+        let is_guess = |tier: &Tier| instances.is_guess && !tier.is_stale;
+        let mut kept = Vec::new();
+        for (tier, endpoint) in &instances.endpoints {
+            let key = EndpointKey::of(endpoint);
+            // A guess gets a target of its own, so that only its connections end if it was wrong.
+            let is_new_guess =
+                is_guess(tier) && known.get(&key).is_some_and(|it| !it.departure.is_guess());
+            kept.push(if is_new_guess { None } else { known.remove(&key).cloned() });
+        }
         // The remaining instances are not in the new set. They go first, because a new instance may
         // have the same labels.
         for target in known.into_values() {
@@ -313,6 +333,7 @@ impl Upstream {
                 let load = self.departed.load_of(endpoint).unwrap_or_default();
                 Arc::new(EndpointTarget::new(endpoint.clone(), joined, load, meter))
             });
+            target.departure.set_guess(is_guess(tier));
             (*tier, WeightedTarget { target, weight: endpoint.weight, slow_start })
         });
         let (policy, registered) = (self.config.balance, &instances.registered);
@@ -322,6 +343,7 @@ impl Upstream {
         let has_own = set.levels().any(|level| level.priority == 0);
         let has_failed =
             set.is_empty() && !registered.is_empty() && !self.config.timeouts.recovery.is_zero();
+        self.set.fails_open.store(instances.eligibility > Eligibility::Drained, Ordering::Relaxed);
         self.set.unreadable.store(instances.unreadable().map(Arc::new));
         self.set.current.store(Some(Arc::new(set)));
         if !has_failed || !old.is_empty() {

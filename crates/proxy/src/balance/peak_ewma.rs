@@ -1,10 +1,12 @@
-//! Observed load of one endpoint: peak EWMA of its latency, requests in flight, and failure rate.
+//! Observed load of one endpoint: peak EWMA of its latency, requests in flight, failure rate and silence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use remora_model::nanos;
+
+use super::silence::Silence;
 
 /// How fast an observation decays: after this time it counts a third. It is short, because one slow
 /// response of an endpoint with few requests must not keep traffic from it for long.
@@ -33,6 +35,7 @@ const MIN_FAILURE_RATE: f32 = 0.001;
 /// one corrects.
 #[derive(Debug, Default)]
 pub struct PeakEwma {
+    pub silence: Silence,
     outstanding: AtomicU32,
     /// Peak EWMA of the latency in nanoseconds, as the bits of an `f64`.
     latency: AtomicU64,
@@ -141,7 +144,8 @@ impl PeakEwma {
 
     /// Returns the cost of one more request: the latency times the queue.
     pub(super) fn cost(&self, now: Duration) -> f64 {
-        (self.latency_at(now) + LATENCY_FLOOR) * self.queue()
+        let penalty = nanos(self.silence.penalty(now)) as f64;
+        (self.latency_at(now).max(penalty) + LATENCY_FLOOR) * self.queue()
     }
 
     /// Returns the length of the queue with one more request.

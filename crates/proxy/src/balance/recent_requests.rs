@@ -72,6 +72,13 @@ impl RecentCounts {
         let buckets = self.latencies.iter().enumerate().filter(|(_, count)| **count > 0);
         buckets.map(|(bucket, count)| (middle(bucket), *count))
     }
+
+    /// Returns the share of the responses that took at least this long. It is never 0, and 1 if there
+    /// were none: a small sample cannot show that something never happens.
+    pub fn share_slower_than(&self, latency: Duration) -> f64 {
+        let slow: u64 = self.latencies.iter().skip(bucket(latency)).sum();
+        (slow + 1) as f64 / (self.latencies.iter().sum::<u64>() + 1) as f64
+    }
 }
 
 impl RecentRequests {

@@ -3,16 +3,23 @@
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::endpoint_peer::EndpointPeer;
 use super::{Attempt, Exchange, HALF_CLOSE_DELAY, HalfClose, Phase, Stop};
 use crate::message::Break;
-use crate::policy::{Fault, Outcome};
+use crate::message::repeatable::Repeatable;
+use crate::policy::Fault;
+use crate::transport::dark_host::{DARK_AFTER, retransmissions};
 
 /// Nearly all requests end within this time. Only longer ones watch for the end of their instance
 /// and of the upstream.
 const WATCH_DELAY: Duration = Duration::from_millis(500);
+/// The intervals between the checks of the instance's host, while the kernel retransmits and while it
+/// does not.
+const DOUBTFUL_HOST_INTERVAL: Duration = Duration::from_millis(500);
+const HOST_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Exchange<'_> {
     /// Returns when the attempt fails for lack of progress, and with which fault. A gRPC call has
@@ -40,8 +47,10 @@ impl Exchange<'_> {
         if let Some(closing) = &mut attempt.closing
             && let Poll::Ready(fault) = closing.as_mut().poll(cx)
         {
-            attempt.closing = None;
-            return Poll::Ready(Err(Stop::Expired(fault)));
+            // Unless the request is retried now, it goes on waiting.
+            attempt.closing = (fault == Fault::Silent).then(|| self.watch_instance(attempt));
+            let is_outdated = fault == Fault::Silent && attempt.phase >= Phase::Body;
+            return Poll::Ready(if is_outdated { Ok(()) } else { Err(Stop::Expired(fault)) });
         }
         let watch = attempt.closing.is_none().then(|| (attempt.begun + WATCH_DELAY, Event::Watch));
         let is_http2 = matches!(attempt.instance, EndpointPeer::Http2(_));
@@ -55,6 +64,7 @@ impl Exchange<'_> {
             HalfClose::Due(at) => Some((at, Event::HalfClose)),
             HalfClose::No | HalfClose::Passed => None,
         };
+        let watch = watch.or(attempt.host_check.map(|at| (at, Event::HostCheck)));
         let next = earlier(watch, half_close);
         let next = earlier(next, attempt.holds_upload_until.map(|at| (at, Event::Upload)));
         let next = earlier(next, attempt.deadline.map(|at| (at, Event::Expiry(Fault::TryTimeout))));
@@ -65,21 +75,16 @@ impl Exchange<'_> {
             Event::Expiry(fault) => return Poll::Ready(Err(Stop::Expired(fault))),
             Event::Upload => attempt.holds_upload_until = None,
             Event::Watch => {
-                // A frozen instance never responds, so its share has to shrink before that.
                 if attempt.phase < Phase::Body {
-                    let waited = self.waited(attempt);
-                    self.upstream.record_no_response(
-                        &attempt.picked.target,
-                        waited,
-                        Outcome::Neutral,
-                    );
+                    attempt.host_check = (!is_http2).then(|| attempt.begun + HOST_INTERVAL);
+                    // The instance owes no answer to a request that it has not got in full.
+                    if !attempt.is_uploaded() && attempt.upload.waits_for_sender {
+                        attempt.picked.target.load.silence.withdraw_call();
+                    }
                 }
-                let upstream = self.upstream.clone();
-                let target = attempt.picked.target.clone();
-                let begun = attempt.begun;
-                attempt.closing =
-                    Some(Box::pin(async move { upstream.closing(&target, begun).await }));
+                attempt.closing = Some(self.watch_instance(attempt));
             }
+            Event::HostCheck => self.check_host(attempt)?,
             Event::HalfClose if is_http2 => return Poll::Ready(Err(Stop::Client(Break::Closed))),
             Event::HalfClose => {
                 ready!(attempt.instance.peer().poll_shutdown(cx));
@@ -87,6 +92,35 @@ impl Exchange<'_> {
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Returns a future that completes when the attempt has to end, or should be retried.
+    fn watch_instance(&self, attempt: &Attempt) -> BoxFuture<'static, Fault> {
+        let (upstream, target) = (self.upstream.clone(), attempt.picked.target.clone());
+        let may_retry = self.request.repeatable == Repeatable::Safe && attempt.phase < Phase::Body;
+        let begun = attempt.begun;
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                fault = upstream.closing(&target, begun) => fault,
+                () = upstream.until_hopeless(&target), if may_retry => Fault::Silent,
+            }
+        })
+    }
+
+    /// Fails if the host of an HTTP/1 instance has gone dark. An HTTP/2 connection checks its own.
+    fn check_host(&self, attempt: &mut Attempt) -> Result<(), Stop> {
+        let EndpointPeer::Http1(peer) = &attempt.instance else { return Ok(()) };
+        let count = peer.socket.stream.tcp().map_or(0, retransmissions);
+        let interval = if count > 0 { DOUBTFUL_HOST_INTERVAL } else { HOST_INTERVAL };
+        attempt.host_check = Some(Instant::now() + interval);
+        if count < DARK_AFTER || !self.upstream.has_working_peer(&attempt.picked.target) {
+            return Ok(());
+        }
+        // Otherwise the kernel would still deliver the request after its failure.
+        peer.socket.stream.reset_at_end();
+        attempt.pool().clear_idle();
+        Err(Stop::Instance(Break::Failed("its host does not acknowledge the request".to_owned())))
     }
 }
 
@@ -103,6 +137,7 @@ fn earlier(first: Due, second: Due) -> Due {
 enum Event {
     /// The attempt has lasted for [`WATCH_DELAY`].
     Watch,
+    HostCheck,
     HalfClose,
     /// The rest of the body may be sent.
     Upload,

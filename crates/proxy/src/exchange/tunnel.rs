@@ -11,6 +11,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::transfer::STEPS_PER_TURN;
+use super::turns::Turns;
 use crate::message::Break;
 use crate::policy::{Fault, Outcome};
 use crate::transport::idle_timeout::Timer;
@@ -68,6 +69,11 @@ impl Tunnel {
         let mut timer = Timer::default();
         let mut active = begun;
         let mut verdict = None;
+        // After an upgrade, the instance's calls are its HTTP requests.
+        let opened = upstream.now();
+        let mut turns = is_unproven.then(|| Turns::new(&upstream, &picked.target, opened));
+        // By when the instance must follow the close of a client that it has not answered.
+        let mut close_deadline = None;
         // Polled only when it wakes the task, instead of for each piece of data.
         let mut closing =
             FuturesUnordered::from_iter([upstream.closing_or_aged(&picked.target, begun)]);
@@ -76,6 +82,24 @@ impl Tunnel {
             let has_moved_down = down.advance(cx, &mut instance, &mut client);
             if has_moved_up || has_moved_down {
                 active = Instant::now();
+            }
+            if let Some(turns) = &mut turns {
+                let now = opened + (active - begun);
+                if has_moved_up {
+                    turns.client_spoke(now);
+                }
+                if has_moved_down {
+                    turns.instance_spoke(now);
+                }
+                if down.end.is_some() {
+                    turns.instance_closed();
+                } else if up.end.is_some() && turns.client_closed(|| upstream.now()) {
+                    let deadline =
+                        *close_deadline.get_or_insert_with(|| Instant::now() + timeouts.connect);
+                    if up.end != Some(Break::Closed) || timer.poll_past(cx, deadline).is_ready() {
+                        turns.count_if_given_up();
+                    }
+                }
             }
             let proof_deadline = begun + timeouts.connect.min(timeouts.idle);
             if is_unproven {

@@ -13,7 +13,7 @@ use http::request::Parts;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::io::{InspectReader, InspectWriter};
 
-use remora_http::{EscapePaths, batch_writes};
+use remora_http::{EscapePaths, Http2Limits, batch_writes};
 use remora_model::limits;
 use remora_net::{Connection, Rewind};
 
@@ -24,7 +24,6 @@ use crate::message::failure::Failure;
 use crate::message::head::Request;
 use crate::message::{Break, Peer as _};
 use crate::router::{Caller, End, forward, reject, traced};
-use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::transport::idle_timeout::{IdleTimeout, Timer, aged};
 use crate::transport::socket::Socket;
 use crate::transport::stream::RESET_TIMEOUT;
@@ -54,14 +53,7 @@ pub(crate) async fn serve(listener: &Listener, socket: Socket, caller: Caller) {
     // Connections to instances have the same type, so h2's codec is compiled once.
     let stream: Connection = Box::new(EscapePaths::new(Rewind::new(socket.input, stream)));
     let timeouts = listener.upstream.load().config.timeouts;
-    let handshake = server::Builder::new()
-        .max_header_list_size(u32::try_from(limits::HTTP_HEADERS).unwrap_or(u32::MAX))
-        .max_concurrent_streams(limits::HTTP2_STREAMS)
-        // A client that cancels many calls at once must not lose its other ones.
-        .max_pending_accept_reset_streams(limits::HTTP2_STREAMS as usize)
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .handshake(stream);
+    let handshake = Http2Limits::PROXY_CLIENT.h2_server().handshake(stream);
     let Ok(Ok(mut connection)) = timeout(timeouts.head, handshake).await else { return };
     let end = listener.closing.or(async {
         tokio::select! {

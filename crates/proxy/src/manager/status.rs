@@ -10,8 +10,8 @@ use crate::balance::RecentSummary;
 use crate::config::Listen;
 use crate::listener::Listener;
 use crate::message::failure::Failure;
-use crate::upstream::Upstream;
 use crate::upstream::traffic::Traffic;
+use crate::upstream::{Upstream, suspects};
 
 fn recent(summary: RecentSummary) -> Recent {
     let RecentSummary { rate, failed, unserved: _, p50, p99 } = summary;
@@ -59,6 +59,7 @@ pub(crate) fn total(listen: &Listen, upstream: &Upstream) -> UpstreamTotal {
 
 pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamInstance> {
     let now = upstream.now();
+    upstream.review_suspects(now);
     let summary = upstream.meter.recent.summary(now);
     let empty = UpstreamInstance {
         service: upstream.label.clone(),
@@ -85,6 +86,7 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
         let until = target.health.ejected_until(now);
         let state = match priority {
             _ if target.health.is_out(now) => "ejected",
+            _ if target.load.silence.is_suspect() => "suspect",
             0 => "ok",
             _ => "fallback",
         };
@@ -97,7 +99,7 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
             latency_ms: millis(target.load.latency(now)),
             refusals: target.meter.series.counts.refusals.get(),
             ejections: target.meter.series.counts.ejections.get(),
-            reason: target.reason(),
+            reason: if state == "suspect" { suspects::REASON.to_owned() } else { target.reason() },
             ejected_until: until.map(|until| date(until.saturating_sub(now))),
         };
         UpstreamInstance {

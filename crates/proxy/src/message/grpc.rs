@@ -1,5 +1,7 @@
 //! gRPC: its status codes, and the failures of the proxy in their terms.
 
+use std::time::Duration;
+
 use h2::Reason;
 
 use remora_http::{GRPC_CODES, GRPC_STATUS, url};
@@ -70,6 +72,38 @@ pub(crate) fn status_fields(code: usize, text: &str) -> [(&'static str, String);
     let text = text.trim_end().as_bytes();
     let message = url::escape_to_ascii(text, |byte| byte.is_ascii_control() || byte == b'%');
     [(GRPC_STATUS, code.to_string()), ("grpc-message", message)]
+}
+
+/// Returns whether a status blames the server, as OpenTelemetry's conventions for gRPC have it.
+pub(crate) fn is_server_error(status: &str) -> bool {
+    matches!(
+        status,
+        "UNKNOWN"
+            | "DEADLINE_EXCEEDED"
+            | "UNIMPLEMENTED"
+            | "INTERNAL"
+            | "UNAVAILABLE"
+            | "DATA_LOSS"
+    )
+}
+
+/// Returns whether a call that its client has cancelled after `elapsed` has used up its `grpc-timeout`.
+/// The client's clock has started a little earlier.
+pub(crate) fn is_past_deadline(request: &Head, elapsed: Duration) -> bool {
+    let timeout = request.get("grpc-timeout").and_then(|value| {
+        let (unit, digits) = value.split_last()?;
+        let unit = match unit {
+            b'H' => Duration::from_hours(1),
+            b'M' => Duration::from_mins(1),
+            b'S' => Duration::from_secs(1),
+            b'm' => Duration::from_millis(1),
+            b'u' => Duration::from_micros(1),
+            b'n' => Duration::from_nanos(1),
+            _ => return None,
+        };
+        unit.checked_mul(str::from_utf8(digits).ok()?.parse().ok()?)
+    });
+    timeout.is_some_and(|timeout| elapsed >= timeout.mul_f64(0.9))
 }
 
 #[cfg(test)]

@@ -44,7 +44,6 @@ impl Report<'_> {
         } else {
             tracing::debug!(%service, %client, %failure, "request not forwarded");
         }
-        self.upstream.record_failure(failure);
         let status = if is_grpc { 200 } else { failure.status().as_u16() };
         self.response(status, None);
         if is_grpc {

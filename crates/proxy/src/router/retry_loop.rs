@@ -87,7 +87,7 @@ impl Search<'_, '_> {
             }
             let next = loop {
                 match self.exchange.response(&mut attempt).await {
-                    Ok(response) if !self.is_retried(&attempt, &response) => {
+                    Ok(response) if !self.is_retried(&mut attempt, &response) => {
                         return Ok((attempt, response));
                     }
                     Ok(response) => {
@@ -121,6 +121,7 @@ impl Search<'_, '_> {
         let private_pool =
             self.is_private.then(|| self.caller.private_pools.pool(upstream, target));
         let route = Route { upstream, target, client: &self.caller.addr };
+        target.load.silence.record_call(picked.at);
         match self.open(route, private_pool.as_deref().unwrap_or(&target.pool)).await? {
             Ok(instance) => {
                 // If the instance supports only HTTP/2, it says so within a round trip.
@@ -190,7 +191,7 @@ impl Search<'_, '_> {
     }
 
     /// Records a response. Returns whether another instance is tried instead of passing it on.
-    fn is_retried(&mut self, attempt: &Attempt, response: &Response) -> bool {
+    fn is_retried(&mut self, attempt: &mut Attempt, response: &Response) -> bool {
         let exchange = &*self.exchange;
         let is_grpc_end = exchange.request.client.is_grpc && !response.has_body;
         let grpc_status = if is_grpc_end { grpc::status(&response.head) } else { None };
@@ -218,7 +219,8 @@ impl Search<'_, '_> {
             target.http2_responses.fetch_add(1, Ordering::Relaxed);
         }
         let outcome = exchange.discount(attempt, outcome);
-        exchange.upstream.record_response(target, exchange.waited(attempt), outcome);
+        let latency = exchange.waited(attempt);
+        attempt.responded = (exchange.upstream.record_response(target, latency, outcome), latency);
         // Another instance would not know the session.
         if exchange.request.key.is_session
             || !exchange.upstream.config.retry_on.has_status(response.status, grpc_status)
@@ -244,13 +246,21 @@ impl Search<'_, '_> {
         let (fault, reason) = match &stop {
             Stop::Client(cause) => {
                 attempt.instance.abort(cause);
+                if waited < 2 * target.load.latency(upstream.now()) {
+                    // The client has cancelled before an answer was due.
+                    target.load.silence.withdraw_call();
+                }
                 upstream.record_no_response(&target, waited, Outcome::Neutral);
                 return Err(match cause {
                     Break::Malformed(reason) => Failure::Malformed(reason).into(),
                     _ => NoResponse::ClientGone(cause.clone()),
                 });
             }
-            Stop::Instance(cause) => (exchange.fault(attempt, cause), cause.to_string()),
+            Stop::Instance(cause) => {
+                // A definite answer is no silence. The ejection decides about it.
+                target.load.silence.record_life();
+                (exchange.fault(attempt, cause), cause.to_string())
+            }
             Stop::Expired(fault) => (*fault, fault.description().to_owned()),
         };
         if matches!(stop, Stop::Instance(Break::Http2Only)) {
@@ -273,6 +283,9 @@ impl Search<'_, '_> {
         let next = retry(&mut self.attempts, exchange, &target, (fault, &reason));
         if fault == Fault::TryTimeout && next.is_none() {
             attempt.deadline = None;
+            return Ok(None);
+        }
+        if fault == Fault::Silent && next.is_none() {
             return Ok(None);
         }
         // `timeout` is for all attempts together, so a retry may have had little of it.

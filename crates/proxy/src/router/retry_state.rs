@@ -144,10 +144,12 @@ impl Attempts {
         self.resends = 0;
     }
 
-    /// Like [`Attempts::give_up`], for a failure that counts against the instance.
+    /// Like [`Attempts::give_up`], for a UDP session whose datagram is lost.
     pub(crate) fn unreachable(&mut self, target: &Arc<EndpointTarget>, reason: String) {
         self.upstream.meter.connect_failures.inc();
         self.upstream.record_unreachable(target, &reason);
+        self.upstream.meter.recent.untimed(self.upstream.now());
+        self.upstream.meter.recent.failed(self.upstream.now(), &reason);
         self.give_up(target, reason);
     }
 }

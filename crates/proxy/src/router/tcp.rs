@@ -35,13 +35,14 @@ pub(crate) async fn connect(
     key: u64,
 ) -> Result<Tunnel, Failure> {
     let preference = Preference { key: Some(key), repeatable: Repeatable::Safe };
-    let mut attempts = Attempts::new(upstream, preference);
+    let (mut attempts, arrived) = (Attempts::new(upstream, preference), Instant::now());
     loop {
         let picked = attempts.next().await?;
         let begun = Instant::now();
         match upstream.connect(&picked.target, addr, Alpn::None).await {
             Ok(stream) => {
                 upstream.record_connection(&picked.target, begun.elapsed());
+                upstream.meter.recent.responded(upstream.now(), arrived.elapsed());
                 return Ok(Tunnel::unproven(upstream.clone(), picked, Socket::new(stream)));
             }
             Err(error) => attempts.give_up(&picked.target, error.reason),

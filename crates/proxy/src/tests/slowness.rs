@@ -117,16 +117,6 @@ async fn a_tls_handshake_waits_for_a_busy_instance() {
 }
 
 #[tokio::test]
-async fn a_request_that_still_waits_raises_the_latency_of_its_instance() {
-    let mut scene = Scene::new(http_config(), (Http1, Http1), ALONE).await;
-    let _waiting = scene.send("GET /").await;
-    skip(Duration::from_secs(30)).await;
-    let latency = || scene.harness.proxy.status()[0].instance.as_ref().unwrap().latency_ms;
-    eventually("the wait counts", async || latency() > 0.0).await;
-    assert_eq!(scene.harness.errors(), 0);
-}
-
-#[tokio::test]
 async fn an_unprocessed_request_is_resent_while_its_instance_serves_others() {
     let mut scene = Scene::new(http_config(), (Http2, Http2), ALONE).await;
     let (mut client, mut call) = scene.send("POST /").await;

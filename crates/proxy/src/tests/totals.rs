@@ -1,5 +1,7 @@
 //! The totals of an upstream: clients that got no instance, and instances that have left.
 
+use super::peers::*;
+use super::scene::*;
 use super::*;
 
 #[tokio::test]
@@ -10,7 +12,7 @@ async fn clients_without_an_instance_count_as_errors_of_the_upstream() {
         let harness =
             Harness::of(UpstreamConfig { service: service.to_owned(), ..upstream(protocol) }).await;
         let running = harness.proxy.configured_upstream(0);
-        (0..30).for_each(|_| running.meter.unserved(running.now()));
+        (0..30).for_each(|_| running.meter.unserved(running.now(), &"none"));
         let [total] = &harness.proxy.totals()[..] else { panic!("one upstream") };
         assert_eq!((total.recent.recent_errors, total.recent_unserved), (30, 30), "{total:?}");
         assert!(total.recent.rate > 0.0 && total.recent.p50_ms.is_none(), "{total:?}");
@@ -92,4 +94,39 @@ async fn a_client_beyond_the_connection_limit_counts_as_a_request_and_an_error()
     let _idle = TcpStream::connect(harness.addr).await.unwrap();
     assert_eq!(harness.get("/").await.status, 503);
     assert_one_failed_request(&harness).await;
+}
+
+#[tokio::test]
+async fn the_traffic_view_has_what_the_clients_saw() {
+    for pair in PAIRS {
+        let mut scene = Scene::new(http_config(), pair, EQUAL).await;
+        let mut client = scene.connect().await;
+        let mut seen = Vec::new();
+        for response in ["200", "404", "500"] {
+            seen.push(scene.exchange(&mut client, "GET /", response).await.1.line == "500");
+        }
+        // The client notices nothing of a retry.
+        client.send("GET /").await;
+        scene.next_call().await.respond("503", "").await;
+        scene.next_call().await.respond("200", "").await;
+        seen.push(client.response().await.line != "200");
+        if pair == (Http2, Http2) {
+            for (status, has_failed) in [(13, true), (5, false)] {
+                let response = format!("{GRPC_RESPONSE}\ngrpc-status: {status}");
+                scene.exchange(&mut client, GRPC_CALL, &response).await;
+                seen.push(has_failed);
+            }
+        }
+        let (impatient, _call) = scene.send("GET /").await;
+        skip(Duration::from_secs(1)).await;
+        drop(impatient);
+        seen.push(true);
+
+        let expected = (seen.len() as u64, seen.iter().filter(|failed| **failed).count() as u64);
+        let row = || scene.harness.proxy.calls(&|_| false).remove(0);
+        let what = format!("{pair:?}: the view has {expected:?}");
+        eventually(&what, async || (row().counts.requests, row().counts.errors) == expected).await;
+        assert!(row().last_error.unwrap().text.contains("gave up"), "{pair:?}");
+        assert!(row().connections >= 1, "{pair:?}");
+    }
 }

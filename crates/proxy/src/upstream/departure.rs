@@ -14,6 +14,7 @@ use remora_model::{CheckDef, CheckKind, Endpoint, Folded, Health};
 use remora_state::{InstanceKey, STOPPED_CHECK, State};
 
 use super::Upstream;
+use super::eligibility::Eligibility;
 use super::endpoint::{EndpointKey, EndpointTarget};
 use crate::balance::PeakEwma;
 use crate::config::UpstreamConfig;
@@ -24,12 +25,22 @@ use crate::transport::idle_timeout::aged;
 #[derive(Default)]
 pub(crate) struct Departure {
     has_begun: AtomicBool,
+    /// Its connections were opened although nobody could vouch for it, and nobody has since.
+    is_guess: AtomicBool,
     deadline: watch::Sender<Option<Instant>>,
 }
 
 impl Departure {
     pub(crate) fn has_begun(&self) -> bool {
         self.has_begun.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_guess(&self) -> bool {
+        self.is_guess.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_guess(&self, is_guess: bool) {
+        self.is_guess.store(is_guess, Ordering::Relaxed);
     }
 
     /// Returns once the deadline has passed. It may be set or withdrawn meanwhile.
@@ -80,9 +91,16 @@ impl Upstream {
             let before =
                 std::mem::replace(last, standing(&target.endpoint, (*last, since.elapsed())));
             target.departure.has_begun.store(*last != Standing::Healthy, Ordering::Relaxed);
+            // A healthy instance is in the set again, as another target with the same load.
+            if *last != Standing::Healthy {
+                target.set_check_silent(*last == Standing::TimedOut);
+            }
+            let is_guess = target.departure.is_guess() && *last != Standing::Healthy;
+            target.departure.set_guess(is_guess);
             if *last != before {
                 *since = Instant::now();
-                let deadline = last.drain_time(&self.config).map(|time| Instant::now() + time);
+                let deadline =
+                    last.drain_time(&self.config, is_guess).map(|time| Instant::now() + time);
                 target.departure.deadline.send_modify(|current| {
                     *current = deadline.map(|new| current.map_or(new, |old| old.min(new)));
                 });
@@ -162,6 +180,8 @@ pub(crate) fn standing(
         Standing::AgentStopped
     } else if is_agent_lost {
         Standing::AgentLost
+    } else if Eligibility::of(&view, catalog) == Some(Eligibility::TimedOut) {
+        Standing::TimedOut
     } else if view.health() == Health::Critical {
         Standing::Failing
     } else {

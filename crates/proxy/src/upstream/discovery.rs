@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
+use remora_cluster::CatalogAge;
 use remora_lifecycle::{Level, StatusBoard, Subject};
 use remora_model::{Endpoint, Folded, Locality};
 use remora_replica::Watch;
 use remora_state::{NotHeld, State, Topic, Unavailable};
 
 use super::departure::standing;
-use super::eligibility::{Eligibility, select};
+use super::eligibility::{Eligibility, has_silent_check, select};
 use super::starter::UpstreamStarter;
+use super::suspects::instance_id;
 use super::{Instances, Upstream};
 use crate::balance::{Distance, Tier};
 use crate::config;
@@ -91,7 +93,10 @@ impl EndpointWatch {
 
     /// Updates the endpoint set from the state. The last set stays while there is no catalog.
     fn refresh(&mut self) {
-        let has_catalog = self.starter.cluster.catalog_age().is_some();
+        // Read first: a sync in between must not make the stored catalog seem current.
+        let is_synced = self.starter.cluster.cluster_status().synced;
+        let catalog_age = self.starter.cluster.catalog_age();
+        let has_catalog = catalog_age.is_some();
         let state = self.starter.cluster.lookup_snapshot();
         let node = self.starter.cluster.name().folded();
         let config = &self.upstream.config.in_datacenter(self.starter.cluster.datacenter());
@@ -101,14 +106,18 @@ impl EndpointWatch {
         {
             self.keep_own(instances);
         }
-        if let Some(instances) = current
-            && self.last.as_ref() != Some(&instances)
-        {
-            self.upstream.replace(&instances);
-            if !self.upstream.replaced.has_begun() {
-                report(&self.upstream, &instances, &self.starter.context.status_board);
+        if let Some(mut instances) = current {
+            instances.is_guess |= !is_synced && matches!(catalog_age, Some(CatalogAge::Last(_)));
+            // They change no set.
+            let silent_checks = std::mem::take(&mut instances.silent_checks);
+            if self.last.as_ref() != Some(&instances) {
+                self.upstream.replace(&instances);
+                if !self.upstream.replaced.has_begun() {
+                    report(&self.upstream, &instances, &self.starter.context.status_board);
+                }
+                self.last = Some(instances);
             }
-            self.last = Some(instances);
+            self.upstream.set_silent_checks(&silent_checks);
         }
         if has_catalog {
             self.upstream
@@ -169,10 +178,15 @@ pub(crate) fn healthy_instances(
             let tier = Tier { is_stale, priority, distance: distance(own, view.locality()) };
             *instances.registered.entry(tier).or_default() += 1;
             let is_local = remote.is_none() && view.instance.node == *own_node;
-            if let Some(eligibility) = Eligibility::of(&view)
+            if let Some(eligibility) = Eligibility::of(&view, state)
+                // That setting is for instances that must not be used unless their checks say so.
+                && !(eligibility == Eligibility::AgentLost && upstream.close_on_failed_check)
                 && let Some(endpoint) = view.endpoint(is_local)
             {
                 let endpoint = Endpoint { datacenter: datacenter.clone(), ..endpoint };
+                if has_silent_check(&view) {
+                    instances.silent_checks.insert(instance_id(&endpoint));
+                }
                 candidates.push((eligibility, tier, endpoint));
             }
         }
@@ -183,6 +197,7 @@ pub(crate) fn healthy_instances(
         }
     }
     (instances.eligibility, instances.endpoints) = select(candidates);
+    instances.is_guess = instances.eligibility == Eligibility::AgentLost;
     Some(instances)
 }
 
@@ -229,6 +244,9 @@ fn report(upstream: &Upstream, instances: &Instances, status_board: &StatusBoard
     } else if instances.eligibility == Eligibility::TimedOut {
         tracing::warn!(%service, "upstream has no healthy instance, and uses those whose checks time out");
         status_board.set(&subject, Level::Warning, "fails open on instances whose checks time out");
+    } else if instances.eligibility == Eligibility::AgentLost {
+        tracing::warn!(%service, "upstream has no healthy instance, and tries those whose agents are lost");
+        status_board.set(&subject, Level::Warning, "fails open on instances whose agents are lost");
     } else if let Some(fallback) = fallback {
         tracing::warn!(%service, %fallback, "upstream has no healthy instance, and uses a fallback");
         let text = format!("no healthy instance of {service}: traffic goes to {fallback}");

@@ -1,7 +1,7 @@
 //! Which instances of an upstream get calls, by their checks. Pure.
 
-use remora_model::{CheckKind, Health, has_only_timeouts};
-use remora_state::{CheckRow, InstanceView};
+use remora_model::{CheckKind, Health, has_only_timeouts, is_check_silent};
+use remora_state::{CheckRow, InstanceView, State};
 
 use crate::balance::Tier;
 
@@ -14,27 +14,39 @@ pub(crate) enum Eligibility {
     Drained,
     /// Its checks only time out. Load does that to all instances together, and they still serve.
     TimedOut,
+    /// It was healthy when its agent vanished, which says nothing about the app.
+    AgentLost,
 }
 
 impl Eligibility {
     /// Returns none for an instance that never gets a call: it has reported a failure, is in
-    /// maintenance, or its agent is unreachable.
-    pub(super) fn of(view: &InstanceView<'_>) -> Option<Eligibility> {
+    /// maintenance, or another host may have its address.
+    pub(super) fn of(view: &InstanceView<'_>, state: &State) -> Option<Eligibility> {
         let failing = || view.all_checks().filter(|check| check.status == Health::Critical);
         if failing().next().is_none() {
             Some(Eligibility::Healthy)
         } else if failing().all(|check| check.def.is_drained()) {
             Some(Eligibility::Drained)
+        } else if failing().all(|check| is_timed_out(check)) {
+            Some(Eligibility::TimedOut)
         } else {
-            failing().all(|check| is_timed_out(check)).then_some(Eligibility::TimedOut)
+            failing().all(|check| state.is_only_agent_gone(check)).then_some(Eligibility::AgentLost)
         }
     }
 }
 
 /// The probes of a linked datacenter are static checks here. An app writes the output of a TTL check.
-fn is_timed_out(check: &CheckRow) -> bool {
+fn is_probe(check: &CheckRow) -> bool {
     matches!(check.def.kind, CheckKind::Probe { .. } | CheckKind::Static)
-        && has_only_timeouts(&check.output)
+}
+
+fn is_timed_out(check: &CheckRow) -> bool {
+    is_probe(check) && has_only_timeouts(&check.output)
+}
+
+/// Returns whether one of the instance's own probes is slow, or has timed out.
+pub(super) fn has_silent_check(view: &InstanceView<'_>) -> bool {
+    view.checks.iter().any(|check| is_probe(check) && is_check_silent(&check.output))
 }
 
 /// Returns the instances with the best eligibility, and that. Those of stale links may be gone, so they
@@ -52,7 +64,7 @@ pub(super) fn select<T>(candidates: Vec<(Eligibility, Tier, T)>) -> (Eligibility
 
 #[cfg(test)]
 mod tests {
-    use super::Eligibility::{Drained, Healthy, TimedOut};
+    use super::Eligibility::{AgentLost, Drained, Healthy, TimedOut};
     use super::*;
 
     #[test]
@@ -67,6 +79,9 @@ mod tests {
             (&[(Drained, local), (Healthy, stale)], Drained, &[0, 1]),
             (&[(TimedOut, local), (Healthy, stale), (TimedOut, stale)], TimedOut, &[0, 1]),
             (&[(TimedOut, stale)], TimedOut, &[0]),
+            (&[(AgentLost, local), (Healthy, fallback)], Healthy, &[1]),
+            (&[(AgentLost, local), (TimedOut, local)], TimedOut, &[1]),
+            (&[(AgentLost, local)], AgentLost, &[0]),
         ] {
             let numbered = candidates.iter().enumerate().map(|(i, it)| (it.0, it.1, i));
             let (best, selected) = select(numbered.collect());

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use remora_model::Endpoint;
 
@@ -31,6 +32,8 @@ pub(crate) struct EndpointTarget {
     pub last_failed_session: Mutex<Option<u64>>,
     pub meter: InstanceMetrics,
     pub departure: Departure,
+    /// Wakes the requests that wait for the instance when its check falls silent.
+    check_silenced: Notify,
     /// Identifies the instance for consistent hashing.
     identity: String,
     /// When the instance joined the set. None: it was there from the start.
@@ -110,6 +113,7 @@ impl EndpointTarget {
             http2_responses: AtomicU32::new(0),
             meter,
             departure: Departure::default(),
+            check_silenced: Notify::new(),
             joined,
             reason: Mutex::default(),
         }
@@ -118,10 +122,26 @@ impl EndpointTarget {
     /// Returns the target for the same instance after a reload has changed the upstream's settings.
     /// It keeps what was observed, but no connections.
     pub(crate) fn successor(&self, meter: InstanceMetrics) -> EndpointTarget {
-        EndpointTarget {
+        let successor = EndpointTarget {
             health: self.health.clone(),
             reason: Mutex::new(self.reason()),
             ..EndpointTarget::new(self.endpoint.clone(), self.joined, self.load.clone(), meter)
+        };
+        successor.departure.set_guess(self.departure.is_guess());
+        successor
+    }
+
+    pub(crate) fn set_check_silent(&self, is_silent: bool) {
+        self.load.silence.set_check_silent(is_silent);
+        if is_silent {
+            self.check_silenced.notify_waiters();
+        }
+    }
+
+    pub(crate) async fn until_check_silent(&self) {
+        let silenced = self.check_silenced.notified();
+        if !self.load.silence.is_check_silent() {
+            silenced.await;
         }
     }
 

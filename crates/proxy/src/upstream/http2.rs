@@ -15,12 +15,12 @@ use bytes::Bytes;
 use h2::client::{self, ResponseFuture, SendRequest};
 use h2::{Ping, PingPong, SendStream};
 use parking_lot::Mutex;
+use socket2::{SockRef, Socket};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::io::InspectReader;
 
-use remora_http::batch_writes;
-use remora_model::limits;
+use remora_http::{Http2Limits, batch_writes};
 
 use super::Upstream;
 use super::endpoint::EndpointTarget;
@@ -29,16 +29,13 @@ use super::versions::Versions;
 use crate::message::Break;
 use crate::policy::Outcome;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError};
-use crate::transport::http2::{CONNECTION_WINDOW, STREAM_WINDOW};
+use crate::transport::dark_host::{DARK_AFTER, retransmissions};
 use crate::transport::stream::Stream;
 use keepalive::{Action, Keepalive, TICK};
 use traffic::{FrameCounter, Traffic};
 
 /// Most requests at a time on one connection. An instance may allow fewer.
 const MAX_STREAMS: usize = 100;
-/// h2 charges up to 256 bytes for each unread DATA frame, and closes the connection beyond this sum.
-/// It suffices if every client stalls with a window full of frames of 8 bytes.
-const SMALL_FRAME_BUDGET: usize = MAX_STREAMS * (STREAM_WINDOW as usize / 8) * 256;
 const NO_ANSWER: &str = "it does not answer HTTP/2 pings";
 
 pub(crate) struct Http2Connection {
@@ -225,6 +222,8 @@ impl Opener {
 struct Driver {
     /// None once the connection has ended.
     connection: Option<client::Connection<remora_net::Connection>>,
+    /// A second descriptor of a TCP connection, because h2 hides the first.
+    socket: Option<Socket>,
     pings: Option<PingPong>,
     keepalive: Keepalive,
     ticks: Interval,
@@ -240,25 +239,18 @@ impl Driver {
         opener: &Opener,
         is_expected: bool,
     ) -> Result<(SendRequest<Bytes>, Driver), Break> {
+        let socket = stream.tcp().and_then(|stream| SockRef::from(stream).try_clone().ok());
         let mut counter = FrameCounter::new(opener.traffic.clone());
         let stream: remora_net::Connection =
             Box::new(InspectReader::new(stream, move |bytes: &[u8]| counter.received(bytes)));
-        let (sender, mut connection) = client::Builder::new()
-            .enable_push(false)
-            .max_header_list_size(limits::PROXY_HTTP2_HEADERS)
-            .initial_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            // Late frames of cancelled streams count as such errors. One client's cancellations
-            // must not close the connection for all others.
-            .max_local_error_reset_streams(None)
-            .data_frame_budget(SMALL_FRAME_BUDGET)
-            .handshake(stream)
-            .await?;
+        let (sender, mut connection) =
+            Http2Limits::PROXY_INSTANCE.h2_client().handshake(stream).await?;
         let mut ticks = interval_at(Instant::now() + TICK, TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let driver = Driver {
             pings: connection.ping_pong(),
             connection: Some(connection),
+            socket,
             keepalive: Keepalive::new(opener.upstream.config.timeouts.response, is_expected),
             ticks,
             traffic: opener.traffic.clone(),
@@ -277,9 +269,24 @@ impl Driver {
                 return Poll::Pending;
             } else if let Some(action) = self.keepalive.tick(self.traffic.sample()) {
                 self.act(action, cx);
+            } else if self.keepalive.has_unanswered_request() {
+                self.check_host();
             }
         }
+        self.socket = None;
         Poll::Ready(())
+    }
+
+    /// Closes the connection if the instance's host has gone dark.
+    fn check_host(&mut self) {
+        if let Some(socket) = self.socket.as_ref().filter(|it| retransmissions(it) >= DARK_AFTER)
+            && let Some((upstream, target)) = self.upstream.upgrade().zip(self.target.upgrade())
+            && upstream.has_working_peer(&target)
+        {
+            // Otherwise the kernel would still deliver the requests after their failure.
+            let _ = socket.set_linger(Some(Duration::ZERO));
+            self.connection = None;
+        }
     }
 
     fn act(&mut self, action: Action, cx: &mut Context<'_>) {
@@ -291,7 +298,8 @@ impl Driver {
                 let _ = pings.send_ping(Ping::opaque());
             }
             (Action::SendSettings, _, Some(connection), _) => {
-                let _ = connection.set_initial_window_size(STREAM_WINDOW);
+                let _ =
+                    connection.set_initial_window_size(Http2Limits::PROXY_INSTANCE.stream_window);
             }
             (Action::Eject, .., Some((upstream, target))) => upstream.eject(&target, NO_ANSWER),
             (Action::Readmit, .., Some((upstream, target))) => {

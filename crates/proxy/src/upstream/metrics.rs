@@ -1,5 +1,7 @@
 //! Metrics per upstream.
 
+use std::fmt::Display;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -36,8 +38,6 @@ pub(crate) struct InstanceMetrics {
     pub series: SeriesHandle,
     /// Statistics of the last minute, for `status`. Scrapers compute them from the other metrics.
     pub recent: RecentRequests,
-    /// Each request also counts for the upstream, whose totals thus outlast the instance.
-    upstream: Arc<UpstreamRequests>,
 }
 
 impl InstanceMetrics {
@@ -50,19 +50,16 @@ impl InstanceMetrics {
     /// Records an attempt with a latency, for the statistics only.
     pub(crate) fn timed(&self, now: Duration, latency: Duration) {
         self.recent.responded(now, latency);
-        self.upstream.responded(now, latency);
     }
 
     /// Records an attempt without a latency: one that got no response, or a UDP session.
     pub(crate) fn untimed(&self, now: Duration) {
         self.recent.untimed(now);
-        self.upstream.untimed(now);
     }
 
     pub(crate) fn failed(&self, now: Duration) {
         self.series.failed();
         self.recent.failed(now);
-        self.upstream.failed(now);
     }
 }
 
@@ -79,7 +76,7 @@ pub(crate) struct UpstreamMetrics {
     pub refused: Counter,
     /// Requests and connections for this service that got no instance since the agent's start.
     pub unserved: Counter,
-    /// Statistics of the last minute, for `status`. They include instances that have left.
+    /// The calls of clients in the last minute, for `status`.
     pub recent: Arc<UpstreamRequests>,
     active: Gauge,
     pub endpoints: Gauge,
@@ -202,11 +199,12 @@ impl DropReason {
 }
 
 /// Counts a connection as open until dropped.
-pub(crate) struct ConnectionGuard(Gauge);
+pub(crate) struct ConnectionGuard(Gauge, Arc<UpstreamRequests>);
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.dec();
+        self.1.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -214,7 +212,8 @@ impl UpstreamMetrics {
     pub(crate) fn open(&self) -> ConnectionGuard {
         self.connections.inc();
         self.active.inc();
-        ConnectionGuard(self.active.clone())
+        self.recent.connections.fetch_add(1, Ordering::Relaxed);
+        ConnectionGuard(self.active.clone(), self.recent.clone())
     }
 
     /// Returns how many connections were accepted, and how many are open.
@@ -224,22 +223,21 @@ impl UpstreamMetrics {
 
     /// Records that a request or a connection got no instance at all. `now` is from the upstream's
     /// clock.
-    pub(crate) fn unserved(&self, now: Duration) {
+    pub(crate) fn unserved(&self, now: Duration, why: &dyn Display) {
         self.unserved.inc();
-        self.recent.unserved(now);
+        self.recent.unserved(now, why);
     }
 
-    /// Records that a limit of this agent has kept a client from an instance. Such failures have
-    /// metrics of their own, so they count only in the recent statistics.
+    /// Records that the limit of connections has kept a client from an instance. That has a metric
+    /// of its own, so it counts only in the recent statistics.
     pub(crate) fn limited(&self, now: Duration) {
-        self.recent.unserved(now);
+        self.recent.unserved(now, &"the upstream is at `max_connections`");
     }
 
     pub(crate) fn instance(&self, endpoint: &Endpoint) -> InstanceMetrics {
         InstanceMetrics {
             series: self.families.instances.add(&self.service, endpoint),
             recent: RecentRequests::default(),
-            upstream: self.recent.clone(),
         }
     }
 

@@ -9,15 +9,16 @@ use crate::message::failure::Failure;
 use crate::policy::Outcome;
 
 impl Upstream {
-    /// Records that a response has begun after this time.
+    /// Records that a response has begun after this time. Returns the time of the upstream's clock.
     pub(crate) fn record_response(
         &self,
         target: &EndpointTarget,
         latency: Duration,
         outcome: Outcome,
-    ) {
+    ) -> Duration {
         let now = self.now();
         target.meter.responded(now, latency);
+        self.record_answer(target, now, latency, outcome);
         match outcome {
             Outcome::Good | Outcome::Open => target.load.observe(now, latency),
             Outcome::Bad | Outcome::Tolerated => target.load.observe_error(now, latency),
@@ -25,6 +26,7 @@ impl Upstream {
             Outcome::Neutral => {}
         }
         self.record_outcome(target, outcome);
+        now
     }
 
     /// Records that a request has had no response for this time. If only responses
@@ -54,7 +56,10 @@ impl Upstream {
     /// Records how the beginning of a tunnel went.
     pub(crate) fn record_tunnel(&self, target: &EndpointTarget, outcome: Outcome) {
         match outcome {
-            Outcome::Bad => target.load.observe_error(self.now(), Duration::ZERO),
+            Outcome::Bad => {
+                target.load.observe_error(self.now(), Duration::ZERO);
+                self.meter.recent.failed(self.now(), &"an instance closed the connection at once");
+            }
             // No other result follows for a tunnel.
             Outcome::Open => target.load.observe_result(true),
             _ => {}
@@ -96,15 +101,22 @@ impl Upstream {
         *target.versions.lock() = Versions::Unknown;
         target.load.observe_failure(self.now());
         target.load.observe_result(false);
+        // The ejection decides from here on.
+        target.load.silence.record_error();
         target.meter.untimed(self.now());
         target.meter.failed(self.now());
         self.eject(target, reason);
     }
 
-    /// Records that the proxy has turned a client away.
+    /// Counts a call that the proxy has answered itself.
     pub(crate) fn record_failure(&self, failure: &Failure) {
+        let now = self.now();
         if failure.is_unserved() {
-            self.meter.unserved(self.now());
+            return self.meter.unserved(now, failure);
+        }
+        self.meter.recent.untimed(now);
+        if failure.status().is_server_error() {
+            self.meter.recent.failed(now, failure);
         }
     }
 }

@@ -48,6 +48,10 @@ pub(crate) struct Queue(Mutex<VecDeque<(Choice, oneshot::Sender<Pick>)>>);
 /// A picked instance. It counts as busy until this is dropped.
 pub(crate) struct PickedInstance {
     pub target: Arc<EndpointTarget>,
+    /// The time of the pick, on the upstream's clock.
+    pub at: Duration,
+    /// The instance is suspect, and this call is its trial.
+    is_trial: bool,
     in_flight: Option<InFlight>,
     /// Set if the upstream has `max_requests`.
     limited: Option<Arc<Upstream>>,
@@ -56,6 +60,9 @@ pub(crate) struct PickedInstance {
 impl PickedInstance {
     /// Stops counting the instance as busy.
     pub(crate) fn release(&mut self) {
+        if std::mem::take(&mut self.is_trial) {
+            self.target.load.silence.end_trial();
+        }
         match self.limited.take() {
             Some(upstream) => upstream.hand_over(self.in_flight.take()),
             None => self.in_flight = None,
@@ -171,6 +178,7 @@ impl Upstream {
         };
         let set = set.as_deref()?;
         let now = self.now();
+        self.review_suspects(now);
         let pinned = choice.pinned.as_ref().filter(|target| !target.has_departed());
         let pinned = pinned.filter(|target| choice.is_untried(target));
         let Some(target) = pinned.or_else(|| self.choose(set, choice, now)) else {
@@ -183,6 +191,8 @@ impl Upstream {
         target.health.begin(now);
         Some(Ok(Some(PickedInstance {
             target: target.clone(),
+            at: now,
+            is_trial: target.load.silence.begin_trial(now),
             in_flight: Some(InFlight::new(target.load.clone())),
             limited: self.is_limited().then(|| self.clone()),
         })))
@@ -199,14 +209,15 @@ impl Upstream {
     ) -> Option<&'s Arc<EndpointTarget>> {
         let Preference { key, repeatable } = choice.preference;
         let is_sticky = key.is_some() && self.config.balance == Policy::RingHash;
-        // An ejected instance is better than none, but not better than a busy one.
+        // An ejected or suspect instance is better than none, but not better than a busy one.
         for allows_ejected in [false, true] {
             let is_usable = |WeightedTarget { target, .. }: &WeightedTarget| {
                 // A request serves as one trial at most, or trials would use up its retries.
                 let is_working = if choice.tried.is_empty() {
                     target.health.accepts(now, repeatable == Repeatable::Safe)
+                        && target.load.silence.accepts(now)
                 } else {
-                    !target.health.is_out(now)
+                    !target.health.is_out(now) && !target.load.silence.is_suspect()
                 };
                 choice.is_untried(target) && (is_working || allows_ejected)
             };

@@ -1,14 +1,18 @@
-//! The requests of an upstream as a whole, whichever instance got them.
+//! The calls of an upstream as its clients have seen them. Each counts once, however many instances
+//! were tried for it.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::fmt::{Display, Write as _};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::balance::{RecentCounts, RecentRequests, RecentSummary};
 
 /// The traffic of an upstream between two calls of `Proxy::take_traffic`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Attempts at an instance, and clients that got none. Connections over TCP, sessions over UDP.
+    /// The requests of clients. Connections over TCP, sessions over UDP.
     pub requests: u64,
     pub errors: u64,
     /// The requests that have a latency.
@@ -25,6 +29,10 @@ pub(crate) struct UpstreamRequests {
     latency_micros: AtomicU64,
     untimed: AtomicU64,
     errors: AtomicU64,
+    /// When the last call has failed, and why.
+    last_error: Mutex<(Duration, String)>,
+    /// The open connections of clients.
+    pub connections: AtomicU32,
 }
 
 impl UpstreamRequests {
@@ -40,15 +48,31 @@ impl UpstreamRequests {
         self.untimed.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn failed(&self, now: Duration) {
+    /// Records that a call which is counted already has failed.
+    pub(crate) fn failed(&self, now: Duration, why: &dyn Display) {
         self.recent.failed(now);
-        self.errors.fetch_add(1, Ordering::Relaxed);
+        self.record_error(now, why);
     }
 
-    pub(crate) fn unserved(&self, now: Duration) {
+    pub(crate) fn unserved(&self, now: Duration, why: &dyn Display) {
         self.recent.unserved(now);
         self.untimed.fetch_add(1, Ordering::Relaxed);
+        self.record_error(now, why);
+    }
+
+    fn record_error(&self, now: Duration, why: &dyn Display) {
         self.errors.fetch_add(1, Ordering::Relaxed);
+        let (at, text) = &mut *self.last_error.lock();
+        *at = now;
+        text.clear();
+        // Writing to a string cannot fail.
+        let _ = write!(text, "{why}");
+    }
+
+    /// Returns how long ago the last call has failed, and why. The text is empty if none has.
+    pub(crate) fn last_error(&self, now: Duration) -> (Duration, String) {
+        let (at, text) = &*self.last_error.lock();
+        (now.saturating_sub(*at), text.clone())
     }
 
     pub(crate) fn summary(&self, now: Duration) -> RecentSummary {

@@ -70,7 +70,10 @@ impl Search {
             let service = &self.upstream.label;
             let client = self.flow.client;
             tracing::debug!(%service, %client, %failure, "no instance for a UDP client");
-            self.upstream.record_failure(&failure);
+            // An unreachable instance is counted when its error arrives.
+            if failure.is_unserved() {
+                self.upstream.record_failure(&failure);
+            }
             match failure {
                 Failure::Unreachable(_) => DropReason::Unreachable,
                 _ => DropReason::NoInstance,

@@ -242,6 +242,7 @@ impl Session {
         // Only the first success of a session finds attempts, so that it counts once.
         if state.attempts.take().is_some() {
             self.target.meter.untimed(self.upstream.now());
+            self.upstream.meter.recent.untimed(self.upstream.now());
         }
         self.upstream.record_outcome(&self.target, Outcome::Good);
     }

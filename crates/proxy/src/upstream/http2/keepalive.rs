@@ -68,6 +68,11 @@ impl Keepalive {
         Keepalive { patience, is_http2, probe_age: Some(0), ..Keepalive::default() }
     }
 
+    /// Returns whether nothing has arrived since a request was sent.
+    pub(super) fn has_unanswered_request(&self) -> bool {
+        self.has_unanswered_request
+    }
+
     pub(super) fn tick(&mut self, sample: Sample) -> Option<Action> {
         let last = std::mem::replace(&mut self.last, sample);
         self.has_pinged &= sample.response_frames == last.response_frames;
@@ -80,6 +85,7 @@ impl Keepalive {
                 .filter(|age| *age >= EJECT_AFTER)
                 .map(|_| Action::Readmit);
         }
+        self.has_unanswered_request |= sample.requests != last.requests;
         if let Some(age) = &mut self.probe_age {
             *age += 1;
             let may_be_http1 = !self.is_http2 && sample.bytes == 0;
@@ -90,7 +96,6 @@ impl Keepalive {
                 _ => None,
             };
         }
-        self.has_unanswered_request |= sample.requests != last.requests;
         let is_waiting = sample.has_streams || self.has_unanswered_request;
         self.silence = if is_waiting { self.silence + 1 } else { 0 };
         let (interval, probe) = match (self.has_pinged, sample.has_grpc) {

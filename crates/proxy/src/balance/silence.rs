@@ -1,0 +1,326 @@
+//! Finds the endpoints that are silent while their peers answer. Such an endpoint is *suspect*.
+//!
+//! No duration alone tells a hung instance from a long poll, so silence counts only by comparison:
+//!
+//! * **With the service's past.** Several calls in a row must be unanswered, for longer than the
+//!   service's recent answers make plausible. Or else the instance's health check is silent.
+//! * **With the peers.** One of them must answer. If all are silent alike, the cause is load, and to
+//!   move it would only make that worse.
+//!
+//! Any answer ends the suspicion. The calls that still wait are thus the trials of a suspect, and it
+//! gets a further one only rarely, because each may block a worker of the caller.
+
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use remora_model::nanos;
+
+use super::most_ejected;
+
+/// The shortest silence that counts. Garbage collection pauses an app for less.
+const MIN_SILENCE: Duration = Duration::from_millis(1500);
+/// Fewer unanswered calls in a row may be rare slow ones that have met by chance.
+const MIN_UNANSWERED: u32 = 3;
+/// A silence counts if ordinary slow calls would cause it with a lower probability.
+const MAX_CHANCE: f64 = 0.001;
+/// A peer with this many errors in a row does not count as answering.
+const MAX_ERRORS: u32 = 3;
+/// The most that a silence adds to an endpoint's latency before it is judged.
+pub const MAX_PENALTY: Duration = Duration::from_millis(500);
+/// The time from one trial of a suspect to the next, if it has ended and if it is still open.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
+const OPEN_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The calls and the answers of one endpoint. Every method takes `&self` and never blocks. `now` is
+/// from any monotonic clock, always the same one. Times are in nanoseconds.
+#[derive(Debug, Default)]
+pub struct Silence {
+    /// The calls since the last sign of life, including those that their clients have given up.
+    unanswered: AtomicU32,
+    /// When the first and the second of them were sent.
+    first_sent: AtomicU64,
+    second_sent: AtomicU64,
+    /// When the last successful answer came, or 0, and how long it took.
+    answered_at: AtomicU64,
+    answer_time: AtomicU64,
+    /// The errors since then.
+    errors: AtomicU32,
+    is_check_silent: AtomicBool,
+    is_suspect: AtomicBool,
+    /// When the suspicion or its last trial began.
+    tried_at: AtomicU64,
+    is_trial_open: AtomicBool,
+}
+
+fn age(now: Duration, time: &AtomicU64) -> Duration {
+    now.saturating_sub(Duration::from_nanos(time.load(Relaxed)))
+}
+
+impl Silence {
+    pub fn record_call(&self, now: Duration) {
+        match self.unanswered.fetch_add(1, Relaxed) {
+            0 => self.first_sent.store(nanos(now), Relaxed),
+            1 => self.second_sent.store(nanos(now), Relaxed),
+            _ => {}
+        }
+    }
+
+    /// Takes back a call that the endpoint could not have answered yet.
+    pub fn withdraw_call(&self) {
+        let _ = self.unanswered.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1));
+    }
+
+    /// Records that the endpoint has sent anything, or has closed a connection.
+    pub fn record_life(&self) {
+        self.unanswered.store(0, Relaxed);
+    }
+
+    pub fn record_success(&self, now: Duration, latency: Duration) {
+        self.record_life();
+        self.answered_at.store(nanos(now), Relaxed);
+        self.answer_time.store(nanos(latency), Relaxed);
+        self.errors.store(0, Relaxed);
+    }
+
+    pub fn record_error(&self) {
+        self.record_life();
+        self.errors.store(MAX_ERRORS.min(self.errors.load(Relaxed) + 1), Relaxed);
+    }
+
+    pub fn set_check_silent(&self, is_silent: bool) {
+        self.is_check_silent.store(is_silent, Relaxed);
+    }
+
+    pub fn is_check_silent(&self) -> bool {
+        self.is_check_silent.load(Relaxed)
+    }
+
+    pub fn is_suspect(&self) -> bool {
+        self.is_suspect.load(Relaxed)
+    }
+
+    /// Records a verdict of [`judge`]. Returns whether it differs from the last one.
+    pub fn set_suspect(&self, is_suspect: bool, now: Duration) -> bool {
+        let has_changed = self.is_suspect.swap(is_suspect, Relaxed) != is_suspect;
+        if has_changed {
+            self.tried_at.store(nanos(now), Relaxed);
+        }
+        has_changed
+    }
+
+    /// Returns whether the endpoint may get a call: it is not suspect, or a trial is due. A silent
+    /// check needs no trial, because it reports the endpoint's return.
+    pub fn accepts(&self, now: Duration) -> bool {
+        if !self.is_suspect() {
+            return true;
+        }
+        let is_open = self.is_trial_open.load(Relaxed);
+        let interval = if is_open { OPEN_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
+        !self.is_check_silent() && age(now, &self.tried_at) >= interval
+    }
+
+    /// Records that the endpoint was picked. Returns true if that is a trial, which has to be ended.
+    pub fn begin_trial(&self, now: Duration) -> bool {
+        let is_trial = self.is_suspect();
+        if is_trial {
+            self.tried_at.store(nanos(now), Relaxed);
+            self.is_trial_open.store(true, Relaxed);
+        }
+        is_trial
+    }
+
+    pub fn end_trial(&self) {
+        self.is_trial_open.store(false, Relaxed);
+    }
+
+    pub fn has_answered_within(&self, time: Duration, now: Duration) -> bool {
+        self.answered_at.load(Relaxed) != 0 && age(now, &self.answered_at) < time
+    }
+
+    /// Returns the latency that a silence stands for while it is too short to be judged. Without it, a
+    /// hung endpoint would take all workers of a caller in that time. After two unanswered calls, it
+    /// pauses until a third has been sent: only that can show that they were merely slow.
+    pub(super) fn penalty(&self, now: Duration) -> Duration {
+        let max = match self.unanswered.load(Relaxed) {
+            0 | 1 => return Duration::ZERO,
+            2 => MAX_PENALTY,
+            _ => MIN_SILENCE,
+        };
+        let silence = age(now, &self.second_sent);
+        if silence < max { silence.min(MAX_PENALTY) } else { Duration::ZERO }
+    }
+
+    /// Returns false if [`judge`] would find the endpoint answering, whatever its peers do.
+    pub fn needs_review(&self, now: Duration) -> bool {
+        self.is_suspect() || self.is_check_silent() || self.of_calls(now).is_some()
+    }
+
+    /// Returns for how long enough calls have been unanswered, if that is long enough.
+    fn of_calls(&self, now: Duration) -> Option<Duration> {
+        let silence = age(now, &self.second_sent);
+        (self.unanswered.load(Relaxed) >= MIN_UNANSWERED && silence >= MIN_SILENCE)
+            .then_some(silence)
+    }
+
+    /// Returns how long the endpoint has taken for its last answer, or is taking for the next one.
+    fn slowness(&self, now: Duration) -> Duration {
+        let is_waiting = self.unanswered.load(Relaxed) > 0;
+        let wait = if is_waiting { age(now, &self.first_sent) } else { Duration::ZERO };
+        wait.max(Duration::from_nanos(self.answer_time.load(Relaxed)))
+    }
+}
+
+/// An endpoint among those that share the calls of one target.
+#[derive(Debug, Clone, Copy)]
+pub struct Peer<'a> {
+    pub silence: &'a Silence,
+    pub is_ejected: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Answering,
+    Suspect,
+    /// It would be suspect, but half of the endpoints are already.
+    Spared,
+}
+
+/// Returns a verdict for each peer. `share_slower_than` is the share of the service's recent answers
+/// that took at least this long, and 1 if there were none.
+pub fn judge(
+    peers: &[Peer<'_>],
+    now: Duration,
+    share_slower_than: impl Fn(Duration) -> f64,
+) -> Vec<Verdict> {
+    let witnesses = peers.iter().filter(|peer| {
+        !peer.is_ejected
+            && !peer.silence.is_check_silent()
+            && peer.silence.errors.load(Relaxed) < MAX_ERRORS
+    });
+    let mut verdicts = vec![Verdict::Answering; peers.len()];
+    let Some(quickest) = witnesses.map(|peer| peer.silence.slowness(now)).min() else {
+        return verdicts;
+    };
+    let is_silent = |silence: &Silence| {
+        let is_unusual = |time: Duration| {
+            let calls = f64::from(silence.unanswered.load(Relaxed));
+            quickest < time / 2 && share_slower_than(time / 2).powf(calls) < MAX_CHANCE
+        };
+        // An app whose health endpoint alone is slow keeps its calls.
+        silence.is_check_silent() && !silence.has_answered_within(MIN_SILENCE, now)
+            || silence.of_calls(now).is_some_and(is_unusual)
+    };
+    let (mut silent, others): (Vec<_>, Vec<_>) =
+        peers.iter().zip(&mut verdicts).partition(|(peer, _)| is_silent(peer.silence));
+    let ejected = others.iter().filter(|(peer, _)| peer.is_ejected).count();
+    let max = most_ejected(peers.len()).saturating_sub(ejected).min(peers.len() / 2);
+    silent
+        .sort_by_key(|(peer, _)| Reverse((peer.silence.is_suspect(), peer.silence.slowness(now))));
+    for (rank, (_, verdict)) in silent.into_iter().enumerate() {
+        *verdict = if rank < max { Verdict::Suspect } else { Verdict::Spared };
+    }
+    verdicts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::from_secs(100);
+
+    fn ago(millis: u64) -> Duration {
+        NOW - Duration::from_millis(millis)
+    }
+
+    /// Returns an endpoint by a word for what it has done.
+    fn endpoint(word: &str) -> Silence {
+        let silence = Silence::default();
+        silence.record_success(ago(20_000), Duration::from_millis(5));
+        let send = |count, millis| (0..count).for_each(|_| silence.record_call(ago(millis)));
+        match word.trim_end_matches('?') {
+            "idle" => {}
+            "quick" | "ejected" => silence.record_success(ago(1), Duration::from_millis(5)),
+            "late" => silence.record_success(ago(1), Duration::from_secs(10)),
+            "failing" => (0..3).for_each(|_| silence.record_error()),
+            "paused" => send(8, 1000),
+            "hung" => send(3, 2000),
+            "one" => send(1, 10_000),
+            "two" => send(2, 10_000),
+            other => panic!("{other}"),
+        }
+        silence.set_check_silent(word.ends_with('?'));
+        silence
+    }
+
+    /// A `?` marks a silent check. In the verdicts, `S` is suspect and `s` is spared.
+    #[test]
+    fn only_silence_beside_an_answering_peer_counts() {
+        for (words, slow_share, expected) in [
+            ("hung quick quick", 0.001, "S.."),
+            ("hung idle", 0.001, "S."),
+            ("hung quick", 0.05, "S."),
+            ("idle? idle idle", 1.0, "S.."),
+            ("one? late late", 1.0, "S.."),
+            ("hung hung quick", 0.001, "Ss."),
+            ("hung hung quick quick", 0.001, "SS.."),
+            ("hung ejected quick", 0.001, "S.."),
+            ("hung ejected ejected quick", 0.001, "s..."),
+            // All must keep their traffic.
+            ("hung hung hung", 0.001, "..."),
+            ("hung hung one", 0.001, "..."),
+            ("hung hung late", 0.001, "..."),
+            ("hung? hung? hung?", 0.001, "..."),
+            ("hung quick quick", 0.5, "..."),
+            ("hung idle idle", 1.0, "..."),
+            ("hung? hung? failing", 0.001, "..."),
+            ("hung hung ejected", 0.001, "..."),
+            ("hung?", 0.001, "."),
+            ("one quick quick", 0.001, "..."),
+            ("two quick quick", 0.001, "..."),
+            ("paused quick quick", 0.001, "..."),
+            ("quick? quick quick", 0.001, "..."),
+        ] {
+            let endpoints: Vec<_> = words.split(' ').map(|word| (word, endpoint(word))).collect();
+            let peers = endpoints
+                .iter()
+                .map(|(word, silence)| Peer { silence, is_ejected: *word == "ejected" });
+            let verdicts = judge(&Vec::from_iter(peers), NOW, |_| slow_share);
+            let letters = verdicts.iter().map(|verdict| match verdict {
+                Verdict::Answering => '.',
+                Verdict::Suspect => 'S',
+                Verdict::Spared => 's',
+            });
+            assert_eq!(letters.collect::<String>(), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn a_suspect_gets_one_trial_at_a_time_and_none_while_its_check_is_silent() {
+        let (silence, after) = (endpoint("hung"), |seconds| NOW + Duration::from_secs(seconds));
+        assert!(silence.accepts(NOW) && !silence.begin_trial(NOW));
+        assert!(silence.set_suspect(true, NOW) && !silence.set_suspect(true, after(5)));
+        assert!(!silence.accepts(after(9)) && silence.accepts(after(10)));
+        assert!(silence.begin_trial(after(10)));
+        assert!(!silence.accepts(after(69)) && silence.accepts(after(70)));
+        silence.end_trial();
+        assert!(!silence.accepts(after(19)) && silence.accepts(after(20)));
+        silence.set_check_silent(true);
+        assert!(!silence.accepts(after(1000)));
+    }
+
+    #[test]
+    fn the_penalty_lets_a_third_call_through_and_ends_with_the_verdict() {
+        let silence = Silence::default();
+        let penalty = |millis| silence.penalty(NOW + Duration::from_millis(millis)).as_millis();
+        silence.record_call(NOW);
+        assert_eq!(penalty(400), 0);
+        silence.record_call(NOW);
+        assert_eq!([400, 600].map(penalty), [400, 0]);
+        silence.record_call(NOW + Duration::from_millis(600));
+        assert_eq!([700, 1400, 1500].map(penalty), [500, 500, 0]);
+        silence.record_life();
+        assert_eq!(penalty(700), 0);
+    }
+}

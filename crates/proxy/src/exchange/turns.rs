@@ -1,0 +1,107 @@
+//! Follows whose turn it is in a TCP connection, whose protocol the proxy does not know.
+//!
+//! Bytes of the client that follow those of the instance count as a call, and the instance's next bytes
+//! as its answer. That is wrong for a protocol without answers, such as syslog. But then no instance
+//! answers, and silence counts only by comparison.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::policy::Outcome;
+use crate::upstream::Upstream;
+use crate::upstream::endpoint::EndpointTarget;
+
+/// An instance whose first bytes come later does not greet, but rejects an idle client.
+const PROMPT_GREETING: Duration = Duration::from_secs(1);
+/// A client that closes sooner after its last turn began has sent a goodbye, or half-closes.
+const PROMPT_CLOSE: Duration = Duration::from_millis(250);
+
+/// Times are on the upstream's clock.
+pub(super) struct Turns<'t> {
+    upstream: &'t Upstream,
+    target: &'t EndpointTarget,
+    /// When the connection was opened, until either end speaks.
+    unused_since: Option<Duration>,
+    /// Since when the instance owes an answer.
+    waiting_since: Option<Duration>,
+    client: ClientState,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientState {
+    Open,
+    /// It has closed after waiting this long for an answer, which may never have been due.
+    MayHaveGivenUp(Duration),
+    Closed,
+}
+
+impl<'t> Turns<'t> {
+    pub(super) fn new(upstream: &'t Upstream, target: &'t EndpointTarget, now: Duration) -> Self {
+        let (unused_since, client) = (Some(now), ClientState::Open);
+        let mut turns = Turns { upstream, target, unused_since, waiting_since: None, client };
+        if upstream.comparison.instances_greet.load(Ordering::Relaxed) {
+            turns.begin_call(now);
+        }
+        turns
+    }
+
+    fn begin_call(&mut self, now: Duration) {
+        if self.waiting_since.is_none() {
+            self.waiting_since = Some(now);
+            self.target.load.silence.record_call(now);
+        }
+    }
+
+    pub(super) fn client_spoke(&mut self, now: Duration) {
+        if self.unused_since.take().is_some() {
+            self.upstream.comparison.instances_greet.store(false, Ordering::Relaxed);
+        }
+        self.begin_call(now);
+    }
+
+    pub(super) fn instance_spoke(&mut self, now: Duration) {
+        if self.unused_since.take().is_some_and(|at| now.saturating_sub(at) < PROMPT_GREETING) {
+            self.upstream.comparison.instances_greet.store(true, Ordering::Relaxed);
+        }
+        // The answer has come too late.
+        self.count_if_given_up();
+        match self.waiting_since.take() {
+            Some(since) => {
+                self.upstream.record_answer(
+                    self.target,
+                    now,
+                    now.saturating_sub(since),
+                    Outcome::Good,
+                );
+            }
+            None => self.target.load.silence.record_life(),
+        }
+    }
+
+    /// An instance that follows the close of its client has owed it nothing.
+    pub(super) fn instance_closed(&mut self) {
+        if self.waiting_since.take().is_some() {
+            self.target.load.silence.record_life();
+        }
+        self.client = ClientState::Closed;
+    }
+
+    /// Returns true if the client may have given up, which the instance has yet to show.
+    pub(super) fn client_closed(&mut self, now: impl FnOnce() -> Duration) -> bool {
+        if self.client == ClientState::Open {
+            let waited = self.waiting_since.map(|since| now().saturating_sub(since));
+            let waited = waited.filter(|waited| *waited >= PROMPT_CLOSE);
+            self.client = waited.map_or(ClientState::Closed, ClientState::MayHaveGivenUp);
+        }
+        self.client != ClientState::Closed
+    }
+
+    /// Counts the connection as failed if its client has left without its answer.
+    pub(super) fn count_if_given_up(&mut self) {
+        if let ClientState::MayHaveGivenUp(waited) = self.client {
+            self.client = ClientState::Closed;
+            let why = format_args!("the client gave up after {waited:.1?} without a response");
+            self.upstream.meter.recent.failed(self.upstream.now(), &why);
+        }
+    }
+}

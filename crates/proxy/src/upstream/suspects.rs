@@ -1,0 +1,144 @@
+//! Applies the rules of [`silence`] to the instances of an upstream.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use remora_model::{Endpoint, nanos};
+
+use super::Upstream;
+use super::endpoint::{EndpointTarget, WeightedTarget};
+use crate::balance::silence::{self, MAX_PENALTY, Peer, Verdict};
+use crate::balance::{LocalitySet, RecentRequests};
+use crate::policy::Outcome;
+
+/// A review visits every instance, so the picks of this period share one.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a request waits beside a silent check before it is retried. If load has silenced the check,
+/// those of the peers follow within this time.
+const CONFIRMATION: Duration = Duration::from_secs(2);
+/// A peer that has answered within this time shows that the network of this host works.
+const RECENT_ANSWER: Duration = Duration::from_secs(5);
+pub(crate) const REASON: &str = "it is silent while its peers answer";
+
+/// Identifies an instance by its datacenter, node and id.
+pub(crate) type InstanceId = (Option<Arc<str>>, Arc<str>, Arc<str>);
+
+pub(crate) fn instance_id(endpoint: &Endpoint) -> InstanceId {
+    (endpoint.datacenter.clone(), endpoint.node.clone(), endpoint.id.clone())
+}
+
+/// What the instances of an upstream are compared with.
+#[derive(Default)]
+pub(crate) struct Comparison {
+    /// The latencies of all answers. For TCP, those between the bytes of a client and of its instance.
+    answers: RecentRequests,
+    next_review: AtomicU64,
+    /// The instances of a TCP upstream speak first, as MySQL does. A new connection is then a call.
+    pub instances_greet: AtomicBool,
+}
+
+impl Upstream {
+    /// Records that an instance has answered a call.
+    pub(crate) fn record_answer(
+        &self,
+        target: &EndpointTarget,
+        now: Duration,
+        latency: Duration,
+        outcome: Outcome,
+    ) {
+        let silence = &target.load.silence;
+        match outcome {
+            Outcome::Good | Outcome::Open | Outcome::ClientError => {
+                self.comparison.answers.responded(now, latency);
+                silence.record_success(now, latency);
+            }
+            Outcome::Bad | Outcome::Tolerated | Outcome::Refused => silence.record_error(),
+            Outcome::Neutral => silence.record_life(),
+        }
+    }
+
+    /// Marks the instances whose checks are silent, and unmarks the others.
+    pub(crate) fn set_silent_checks(&self, silent: &BTreeSet<InstanceId>) {
+        let set = self.set.current.load();
+        for member in set.iter().flat_map(|set| set.members()) {
+            let target = &member.target;
+            target.set_check_silent(
+                !silent.is_empty() && silent.contains(&instance_id(&target.endpoint)),
+            );
+        }
+        self.comparison.next_review.store(0, Ordering::Relaxed);
+    }
+
+    /// Updates which instances are suspect, if that is due.
+    pub(crate) fn review_suspects(&self, now: Duration) {
+        if nanos(now) < self.comparison.next_review.load(Ordering::Relaxed) {
+            return;
+        }
+        self.comparison.next_review.store(nanos(now + REVIEW_INTERVAL), Ordering::Relaxed);
+        let set = self.set.current.load();
+        for level in set.iter().flat_map(|set| set.levels()) {
+            if level.members().any(|member| member.target.load.silence.needs_review(now)) {
+                self.review_level(level, now);
+            }
+        }
+    }
+
+    /// A fallback is no peer: it may be far away or read-only, and must not take over at a pause.
+    /// Neither is an instance without a weight.
+    fn review_level(&self, level: &LocalitySet<WeightedTarget>, now: Duration) {
+        let (members, spares): (Vec<_>, Vec<_>) =
+            level.members().partition(|member| member.weight > 0);
+        let peers = members.iter().map(|member| Peer {
+            silence: &member.target.load.silence,
+            is_ejected: member.target.health.is_out(now),
+        });
+        let answers = self.comparison.answers.counts(now);
+        let verdicts =
+            silence::judge(&Vec::from_iter(peers), now, |time| answers.share_slower_than(time));
+        let spares = spares.into_iter().map(|spare| (spare, Verdict::Answering));
+        for (WeightedTarget { target, .. }, verdict) in
+            members.into_iter().zip(verdicts).chain(spares)
+        {
+            if verdict == Verdict::Spared {
+                target.load.observe_at_least(now, MAX_PENALTY);
+            }
+            if !target.load.silence.set_suspect(verdict == Verdict::Suspect, now) {
+                continue;
+            }
+            let (service, instance) = (&self.label, target.address());
+            if verdict == Verdict::Suspect {
+                tracing::warn!(%service, %instance, "instance is suspect: {REASON}");
+            } else {
+                tracing::info!(%service, %instance, "instance is no longer suspect");
+            }
+        }
+    }
+
+    /// Returns once a request that waits for this instance is better off at another one: its check is
+    /// silent, and it gets no new calls.
+    pub(crate) async fn until_hopeless(&self, target: &EndpointTarget) {
+        let silence = &target.load.silence;
+        loop {
+            target.until_check_silent().await;
+            sleep(CONFIRMATION).await;
+            // If all workers of the caller wait here, no pick does this.
+            self.review_suspects(self.now());
+            if silence.is_check_silent() && (silence.is_suspect() || target.has_departed()) {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether another instance works, so that this one's silence on the network is not that
+    /// of the agent's own link.
+    pub(crate) fn has_working_peer(&self, target: &EndpointTarget) -> bool {
+        let now = self.now();
+        self.targets().iter().filter(|peer| peer.address() != target.address()).any(|peer| {
+            target.has_departed() || peer.load.silence.has_answered_within(RECENT_ANSWER, now)
+        })
+    }
+}
