@@ -1,7 +1,7 @@
 """A network namespace for each agent, and a router that drops or delays the traffic between agents.
 
 The router is the cell's own namespace, so the cell's requests are never impaired. Neither are the
-apps' calls: every rule matches only the peer port.
+apps' calls: every rule but that of `isolate` matches only the peer port.
 
 Agents keep their loopback addresses, on which they need no TLS. `route_localnet` lets the kernel
 route those between namespaces.
@@ -142,14 +142,21 @@ class Network:
         run_ip("route add default dev delay table 1", "rule add fwmark 1 table 1")
         return self.apply(these, those, 'iifname != "delay" meta mark set 1')
 
-    @contextlib.contextmanager
+    def isolate(self, agent):
+        """Drops all packets between the agent's host and the others, without a word to their senders."""
+        return self.filter("forward", f"ip saddr {agent.ip} drop; ip daddr {agent.ip} drop; ")
+
     def apply(self, these, those, statement):
         """Applies an nftables statement to the peer traffic between two groups of agents."""
-        self.tables_used += 1
-        table = f"ip fault{self.tables_used}"
         pairs = {f"{a.ip} . {b.ip}, {b.ip} . {a.ip}" for a in these for b in those}
         between = f"ip saddr . ip daddr {{ {', '.join(pairs)} }}"
         rules = "".join(f"{between} tcp {port} {PEER_PORT} {statement}; " for port in ("sport", "dport"))
-        run("nft", f"table {table} {{ chain peers {{ type filter hook prerouting priority 0; {rules}}}; }}")
+        return self.filter("prerouting", rules)
+
+    @contextlib.contextmanager
+    def filter(self, hook, rules):
+        self.tables_used += 1
+        table = f"ip fault{self.tables_used}"
+        run("nft", f"table {table} {{ chain faults {{ type filter hook {hook} priority 0; {rules}}}; }}")
         yield
         run("nft", f"delete table {table}")

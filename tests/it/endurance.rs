@@ -82,6 +82,13 @@ fn apps_keep_working_whatever_happens_to_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs root and nft"]
+fn only_an_instance_that_is_silent_alone_loses_its_traffic() {
+    run_sample("apps/health/deadlocked");
+    run_sample("apps/health/all-slow/http");
+}
+
+#[test]
 fn every_command_is_classified() {
     run_sample("defaults/commands/classified");
 }
