@@ -86,7 +86,7 @@ fn service(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
         None => (None, query.name),
     };
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-    if name.is_empty() || !name.chars().all(is_word) {
+    if name.is_empty() || tag == Some("") || !name.chars().all(is_word) {
         return Err(format!("{text:?} does not specify a service: use \"tag.name|status\"").into());
     }
     let namespace = m.session.namespace();
