@@ -31,14 +31,15 @@ use remora_text::errors::error_message;
 
 use commands::{Command, etcd};
 
-/// The exit code: 0 for success, 1 for a failure, 2 for a usage or config error. `Command` holds
-/// any other code, such as that of a child process, or 128 plus the number of an interrupting
+/// The exit code: 0 for success, 1 for a failure, 2 for a usage or config error, 3 for a change that
+/// the cluster does not have yet. `Command` holds any other code, such as that of a child process, or 128 plus the number of an interrupting
 /// signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Exit {
     Done,
     Failed,
     Usage,
+    Pending,
     Command(u8),
 }
 
@@ -48,6 +49,7 @@ impl From<Exit> for ExitCode {
             Exit::Done => 0,
             Exit::Failed => 1,
             Exit::Usage => 2,
+            Exit::Pending => 3,
             Exit::Command(code) => code,
         })
     }
@@ -78,6 +80,14 @@ impl<E: Into<anyhow::Error>> From<E> for CliError {
 impl CliError {
     fn usage(error: impl Into<anyhow::Error>) -> CliError {
         CliError { exit: Exit::Usage, error: error.into() }
+    }
+
+    /// Reports a change that the agent has accepted without its cluster.
+    fn pending(change: &str) -> CliError {
+        let error = anyhow::anyhow!(
+            "pending: {change}. The agent has accepted it, and sends it once the cluster is available"
+        );
+        CliError { exit: Exit::Pending, error }
     }
 
     /// Returns whether the agent has denied a request of this client.

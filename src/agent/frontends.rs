@@ -121,7 +121,7 @@ impl remora_admin::Frontends for Frontends {
         self.dns.answers.records(service, reader)
     }
 
-    fn drain(&self) -> BoxFuture<'_, Result<bool, String>> {
+    fn drain(&self) -> BoxFuture<'_, Result<Option<bool>, String>> {
         Box::pin(async { self.listing.drain_until_stop().await.map_err(|error| error.to_string()) })
     }
 }

@@ -10,6 +10,7 @@ use remora_testkit::{
 };
 
 use crate::edge_policies::RestrictedCluster;
+use crate::run_process::RunProcess;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The reload fails for the color `bad`, and blocks while the file `hold` exists.
@@ -154,6 +155,40 @@ fn a_wait_ends_when_every_agent_has_reloaded_and_not_before() {
     assert_has(&run_ok(server, "remora files --wait 60s --ignore-stopped"), &["near stopped"]);
     assert_has(&output(server, "remora files --wait 1s"), &["near is stopped", "exit 1"]);
     run_ok(server, "remora force-leave --prune near && remora files --wait 60s");
+}
+
+#[test]
+fn a_wait_ends_only_when_a_supervised_app_has_the_change() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let template = "templates: [{ contents: \"{{ key('web/color') }}\", destination: color }]";
+    // The old app ends only once the test lets it.
+    let script = "trap 'until test -e end; do sleep 0.05; done; exit' TERM; \
+                  echo $COLOR$(cat color 2> /dev/null); while :; do sleep 0.05; done";
+    for (config, options) in [(template, &[][..]), ("", &["--env", "web/"])] {
+        run_ok(&server, "remora kv put web/color blue");
+        let options = [options, &["--on-change", "restart", "--grace", "5m"]].concat();
+        let mut app = RunProcess::start(&server, config, &options, &["sh", "-c", script]);
+        app.wait_for_output("blue");
+        run_ok(&server, "remora files --wait 60s && remora kv put web/color red");
+        assert_has(&output(&server, "remora files --wait 4s"), &["pending", "timed out", "exit 1"]);
+        fs::write(app.path("end"), "").unwrap();
+        run_ok(&server, "remora files --wait 60s");
+        app.wait_for_output("red");
+        app.signal("-TERM");
+        app.code();
+    }
+}
+
+#[test]
+fn a_wait_leaves_out_an_agent_whose_app_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Agent::start(AgentSpec::server("server"));
+    run_ok(&server, "remora kv put web/color blue");
+    let peers = vec![server.spec.loopback.peer()];
+    let _edge = Agent::start(with_template(AgentSpec::edge("edge", peers), &dir));
+    let mut job = RunProcess::start(&server, "", &[], &["true"]);
+    assert_eq!(job.code(), Some(0), "{}", job.read("log"));
+    run_ok(&server, "remora kv put web/color red && remora files --wait 30s");
 }
 
 #[test]

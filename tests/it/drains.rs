@@ -1,6 +1,6 @@
 //! A drain takes a node out of service, visibly and until it is ended.
 
-use remora_testkit::{Agent, AgentSpec, run_ok, wait_until};
+use remora_testkit::{Agent, AgentSpec, fails, run_ok, wait_until};
 
 fn start_edge(server: &Agent) -> Agent {
     let spec = AgentSpec::edge("host", vec![server.spec.loopback.peer()]);
@@ -31,7 +31,7 @@ fn a_drain_and_its_end_are_kept_through_an_outage() {
     let host = start_edge(&server);
     for (command, expected) in [("remora drain", false), ("remora maint --disable", true)] {
         server.kill();
-        run_ok(&host, command);
+        assert_eq!(fails(&host, &format!("{command} > /dev/null")).0, Some(3));
         assert!(run_ok(&host, "remora maint 2>&1").contains("what is pending"));
         server.start_again();
         wait_until(command, || is_listed(&server) == expected);

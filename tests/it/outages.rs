@@ -5,7 +5,7 @@ use std::thread;
 
 use serde_json::json;
 
-use remora_testkit::{Agent, AgentSpec, Client, run, run_ok, wait_until};
+use remora_testkit::{Agent, AgentSpec, Client, fails, run, run_ok, wait_until};
 
 fn register(client: &Client, id: &str, name: &str) -> u16 {
     let body = json!({ "ID": id, "Name": name, "Port": 80 }).to_string();
@@ -44,13 +44,24 @@ fn a_pending_registration_is_shown_and_protected_and_reaches_the_catalog() {
 }
 
 #[test]
-fn maint_says_that_its_change_is_pending() {
+fn no_command_reports_a_pending_change_as_done() {
     let mut server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
-    let says_pending = |script| run_ok(&edge, script).contains("what is pending");
-    assert!(!says_pending("remora maint --enable 2>&1"));
+    let commands = [
+        "register --name web --port 80",
+        "maint --enable",
+        "drain",
+        "maint --disable",
+        "deregister web",
+    ];
+    for command in commands {
+        run_ok(&edge, &format!("remora {command}"));
+    }
     server.kill();
-    assert!(says_pending("remora maint --disable 2>&1"));
+    for command in commands {
+        let (code, error) = fails(&edge, &format!("remora {command} > /dev/null"));
+        assert!(code == Some(3) && error.contains("pending"), "{command}: {code:?} {error}");
+    }
 }
 
 /// Starts an edge with a data directory, and waits until it has stored its catalog.

@@ -72,6 +72,25 @@ fn an_app_is_withdrawn_first_and_keeps_its_upstreams_until_it_exits() {
 }
 
 #[test]
+fn only_the_app_gets_those_variables_of_systemd_that_are_valid_for_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let list = "env | grep -E '^(LISTEN_|NOTIFY_|WATCHDOG_|FDSTORE)' | sort | xargs";
+    let server = Agent::start(AgentSpec::server("server"));
+    let (own, join) = (Loopback::new(), server.spec.loopback.0);
+    let script = format!(
+        "cd {dir}; export NOTIFY_SOCKET=@none WATCHDOG_PID=$$ WATCHDOG_USEC=9 FDSTORE=1 \
+         LISTEN_FDNAMES=a LISTEN_PIDFDID=7
+         exec {program} run --node job --join {join}:8300 --bind {ip}:8300 --http {ip}:8500 \
+         --dns {ip}:8600 --before \"echo step; {list}\" -- sh -c \"{list}\"",
+        dir = dir.path().display(),
+        program = paths::program(),
+        ip = own.0,
+    );
+    let output = run("sh", &["-c", &script]).unwrap();
+    assert_eq!(output, "step\n\nNOTIFY_SOCKET=@none WATCHDOG_USEC=9\n");
+}
+
+#[test]
 fn a_changed_variable_restarts_the_app() {
     let server = Agent::start(AgentSpec::server("server"));
     server.client().put("/v1/kv/app/mode", "one").unwrap();
@@ -331,7 +350,7 @@ fn an_app_that_lists_itself_starts_with_its_final_file() {
     for (name, text) in [("peer", "{{ service('peer') | length }}"), ("all", of_all)] {
         let config = format!(
             "services: [{{ name: {name}, port: 7000 }}]\n\
-             templates: [{{ contents: \"{text}\", destination: peers, wait: {{ min: 1h }} }}]"
+             templates: [{{ contents: \"{text}\", destination: peers, wait: {{ min: 1h, max: 1h }} }}]"
         );
         let mut job =
             RunProcess::start(&server, &config, &["--on-change", "hup"], &["cat", "peers"]);

@@ -26,8 +26,17 @@ pub struct EjectRequest {
     pub period: Option<String>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct DrainResponse {
     /// False if an agent has not confirmed the change in time.
     pub confirmed: bool,
+    /// True if the cluster does not have the change yet.
+    #[serde(default)]
+    pub pending: bool,
+    /// The agents that send no heartbeats, and so cannot know of the change.
+    #[serde(default)]
+    pub unreachable: usize,
+    /// The names of those that the caller may see.
+    #[serde(default)]
+    pub unreachable_nodes: Vec<String>,
 }

@@ -82,11 +82,24 @@ pub struct Calls {
     pub callee: String,
     pub hosts: usize,
     pub hosts_without_instance: usize,
+    /// The hosts that call critical instances for lack of others.
+    #[serde(default)]
+    pub hosts_failing_open: usize,
+    /// The hosts at which an instance is silent while its peers answer.
+    #[serde(default)]
+    pub hosts_with_suspect: usize,
+    /// The open connections of the callers.
+    #[serde(default)]
+    pub connections: u64,
+    /// The text of the last error. It may name any instance, so it needs the right to read them all.
+    #[serde(default)]
+    pub last_error: Option<String>,
     #[serde(flatten)]
     pub stats: CallStats,
 }
 
-/// Figures of the last minute. A retried request counts once per attempt.
+/// Figures of the last minute. A call counts once, as it ends for its client. An instance's row counts
+/// each attempt.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CallStats {
     pub level: Level,

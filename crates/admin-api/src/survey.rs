@@ -15,10 +15,25 @@ pub struct UpstreamCalls {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub datacenter: Option<String>,
     pub has_instance: bool,
+    /// True if its instances are critical, and are used for lack of others.
+    pub fails_open: bool,
+    /// True if an instance is silent while its peers answer.
+    pub has_suspect: bool,
+    /// The open connections of its clients.
+    pub connections: u32,
+    /// Set if `counts` has errors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<LastError>,
     pub counts: CallCounts,
     /// Only if the server has asked for this service.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<InstanceCalls>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct LastError {
+    pub age_ms: u64,
+    pub text: String,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

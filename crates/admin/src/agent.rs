@@ -24,7 +24,7 @@ use remora_admin_api::{
     UpstreamTotal,
 };
 use remora_dns::QueryTotals;
-use remora_model::{KeyRange, Position};
+use remora_model::{KeyRange, Position, limits};
 use remora_proxy::Traffic;
 
 use super::cluster::{ApiError, Json, Result, parse};
@@ -79,9 +79,9 @@ pub trait Frontends: Send + Sync {
     fn has_been_healthy(&self) -> bool;
     /// Returns the SRV records with which DNS answers for a service, as far as `reader` sees them.
     fn dns(&self, service: &str, reader: Visibility) -> Vec<String>;
-    /// Takes this agent's instances out of service until it stops. Returns whether all agents have
-    /// confirmed that.
-    fn drain(&self) -> BoxFuture<'_, Result<bool, String>>;
+    /// Takes this agent's instances out of service until it stops. Returns whether all connected
+    /// agents have confirmed that, or `None` if the cluster does not have the change yet.
+    fn drain(&self) -> BoxFuture<'_, Result<Option<bool>, String>>;
 }
 
 /// Returns the routes. `/status/dns/` filters its own response.
@@ -170,7 +170,24 @@ async fn render(parts: AdminState, body: RequestBody) -> Result<Json<()>> {
 }
 
 /// Takes this agent's instances out of service before their app stops.
-async fn drain(parts: AdminState) -> Result<Json<DrainResponse>> {
-    let confirmed = parts.frontends.drain().await.map_err(ApiError::Failed)?;
-    Ok(Json(DrainResponse { confirmed }))
+async fn drain(parts: AdminState, reader: Reader) -> Result<Json<DrainResponse>> {
+    let reached = parts.frontends.drain().await.map_err(ApiError::Failed)?;
+    let Some(confirmed) = reached else {
+        return Ok(Json(DrainResponse { pending: true, ..DrainResponse::default() }));
+    };
+    let (mut silent, caller) =
+        tokio::join!(parts.cluster.silent(), parts.caller(&reader.credential));
+    let state = parts.cluster.snapshot();
+    silent.retain(|id| state.member(*id).is_none_or(|member| !state.has_left(member)));
+    let rights = state.authorizer_or_anonymous(&caller).ok();
+    let names =
+        silent.iter().filter_map(|id| state.member(*id)).map(|member| member.name.to_string());
+    let visible =
+        names.filter(|name| rights.as_ref().is_some_and(|it| it.sees(Resource::Node, name)));
+    Ok(Json(DrainResponse {
+        confirmed: confirmed && silent.is_empty(),
+        pending: false,
+        unreachable: silent.len(),
+        unreachable_nodes: visible.take(limits::SURVEY_NAMES).collect(),
+    }))
 }

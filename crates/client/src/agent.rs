@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use remora_admin_api::{TemplateAgent, TemplateData};
 use remora_model::{CheckDef, Health, ServiceDef};
 
+use crate::reply::Reply;
 use crate::stream::NO_TIMEOUT;
 use crate::{BodyStream, Check, Client, Listing, Result, escape, registration};
 
@@ -15,6 +16,23 @@ const TEMPLATE_DATA: &str = "/v1/agent/template-data";
 
 /// The definitions of instances, by ID.
 pub type Definitions = BTreeMap<String, Value>;
+
+/// How far a change of an agent's registrations has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Delivery {
+    /// The cluster has it.
+    Done,
+    /// The agent has it, and sends it once the cluster is available.
+    Pending,
+}
+
+impl Delivery {
+    fn of(reply: &Reply<'_>) -> Result<Delivery> {
+        reply.check()?;
+        let is_pending = reply.headers.contains_key("x-remora-pending");
+        Ok(if is_pending { Delivery::Pending } else { Delivery::Done })
+    }
+}
 
 /// What a template reads.
 #[derive(Debug, Clone, Copy)]
@@ -45,14 +63,18 @@ impl Client {
         self.fetch("/v1/agent/checks").await?.listing()
     }
 
-    pub async fn register_service(&self, def: &ServiceDef, checks: &[CheckDef]) -> Result {
+    pub async fn register_service(
+        &self,
+        def: &ServiceDef,
+        checks: &[CheckDef],
+    ) -> Result<Delivery> {
         let body = registration::service(def, checks);
-        self.send_json(Method::PUT, "/v1/agent/service/register", &body).await?.check()
+        Delivery::of(&self.send_json(Method::PUT, "/v1/agent/service/register", &body).await?)
     }
 
-    pub async fn register_check(&self, def: &CheckDef) -> Result {
+    pub async fn register_check(&self, def: &CheckDef) -> Result<Delivery> {
         let body = registration::check(def);
-        self.send_json(Method::PUT, "/v1/agent/check/register", &body).await?.check()
+        Delivery::of(&self.send_json(Method::PUT, "/v1/agent/check/register", &body).await?)
     }
 
     /// Reports the result of a TTL check.
@@ -62,8 +84,9 @@ impl Client {
         self.send_json(Method::PUT, &path, &body).await?.check()
     }
 
-    pub async fn deregister_service(&self, id: &str) -> Result {
-        self.put(&format!("/v1/agent/service/deregister/{}", escape(id))).await
+    pub async fn deregister_service(&self, id: &str) -> Result<Delivery> {
+        let path = format!("/v1/agent/service/deregister/{}", escape(id));
+        Delivery::of(&self.send(Method::PUT, &path, Vec::new()).await?)
     }
 
     /// Enables or disables maintenance of an instance, or else of the agent's node.
@@ -72,12 +95,13 @@ impl Client {
         instance: Option<&str>,
         enable: bool,
         reason: &str,
-    ) -> Result {
+    ) -> Result<Delivery> {
         let subject = match instance {
             Some(id) => format!("service/maintenance/{}", escape(id)),
             None => "maintenance".to_owned(),
         };
-        self.put(&format!("/v1/agent/{subject}?enable={enable}&reason={}", escape(reason))).await
+        let path = format!("/v1/agent/{subject}?enable={enable}&reason={}", escape(reason));
+        Delivery::of(&self.send(Method::PUT, &path, Vec::new()).await?)
     }
 
     pub async fn reload(&self) -> Result {

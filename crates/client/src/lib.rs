@@ -42,7 +42,7 @@ use reply::Reply;
 
 pub use acl::{NewToken, Object, ObjectKind};
 pub use admin::RestoreAccess;
-pub use agent::{Definitions, TemplateSubject};
+pub use agent::{Definitions, Delivery, TemplateSubject};
 pub use catalog::{CatalogNode, Consistency};
 pub use cluster_view::FileQuery;
 pub use document::Document;

@@ -28,7 +28,7 @@ pub(crate) struct Reply<'a> {
     client: &'a Client,
     pub(crate) status: StatusCode,
     pub(crate) body: Vec<u8>,
-    headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     /// The path of the request, without its query.
     path: String,
 }

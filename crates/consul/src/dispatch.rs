@@ -164,6 +164,12 @@ async fn enter(
     if cached {
         response::add_cache_miss(response.headers_mut());
     }
+    if method == Method::PUT
+        && route.endpoint.concerns_own_node()
+        && frontend.registration.has_pending_changes()
+    {
+        response::add_pending(response.headers_mut());
+    }
     Ok(response)
 }
 

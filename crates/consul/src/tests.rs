@@ -117,7 +117,7 @@ impl Api {
                 check_tls: Vec::new(),
                 exec_checks: true,
                 supervises_app: false,
-listed_early: [].into(),
+                listed_early: [].into(),
                 recovery: Duration::ZERO,
                 lasting_drain: Duration::from_secs(15),
                 wan_address: None,

@@ -1,6 +1,7 @@
 //! The files frontend: templates and key prefixes, rendered, checked, written, reloaded.
 
 mod accounts;
+mod app_inputs;
 mod atomic_write;
 mod attributes;
 mod chained_files;

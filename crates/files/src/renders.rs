@@ -8,11 +8,12 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::Notify;
 
-use remora_admin_api::FileProgress;
+use remora_admin_api::{FileFailure, FileProgress};
 use remora_lifecycle::Detail;
 use remora_model::{KeyRange, Position};
 use remora_state::{State, Topic};
 
+use super::app_inputs::{AppInputs, Variables};
 use super::chained_files;
 use super::freshness::Freshness;
 use super::host::ReadFiles;
@@ -24,7 +25,11 @@ const MAX_LISTED_READS: usize = 1024;
 
 /// The render state of all files of this agent, by path.
 #[derive(Clone, Default)]
-pub struct Renders(Arc<Mutex<BTreeMap<String, Arc<Render>>>>);
+pub struct Renders {
+    files: Arc<Mutex<BTreeMap<String, Arc<Render>>>>,
+    /// Set if the agent runs an app that it signals or restarts.
+    app: Arc<Mutex<Option<AppInputs>>>,
+}
 
 /// The render state of one template or prefix.
 #[derive(Default)]
@@ -44,6 +49,10 @@ struct LastRender {
     /// This file's share of `Progress::digest`.
     digest: u64,
     freshness: Freshness,
+    /// `Progress::writes` after the last write of this file. The maximum until that is known.
+    last_write: u64,
+    /// What the file had when the app was last known to have all of it.
+    taken: Position,
 }
 
 struct Stall {
@@ -64,49 +73,89 @@ pub struct RenderStatus {
 
 impl Renders {
     pub(super) fn add(&self, file: &str, freshness: Freshness) -> Arc<Render> {
-        let render = self.0.lock().entry(file.to_owned()).or_default().clone();
+        let render = self.files.lock().entry(file.to_owned()).or_default().clone();
         render.last.lock().freshness = freshness;
         render
     }
 
     pub(super) fn remove(&self, file: &str) {
-        self.0.lock().remove(file);
+        self.files.lock().remove(file);
     }
 
     /// Renders a file without waiting for a change, or for the end of a burst of changes. Returns
     /// false if there is no such file.
     pub fn render(&self, file: &str) -> bool {
-        let files = self.0.lock();
+        let files = self.files.lock();
         let render = files.get(file);
         render.inspect(|render| render.wanted.notify_one()).is_some()
     }
 
     /// Renders the files that another program has changed.
     pub(super) fn repair(&self) {
-        self.0.lock().values().for_each(|render| render.repair.notify_one());
+        self.files.lock().values().for_each(|render| render.repair.notify_one());
     }
 
     /// Returns everything that the files have read.
     pub fn topics(&self) -> BTreeSet<Topic> {
-        self.0.lock().values().flat_map(|render| render.last.lock().reads.topics.clone()).collect()
+        self.files
+            .lock()
+            .values()
+            .flat_map(|render| render.last.lock().reads.topics.clone())
+            .collect()
     }
 
     /// Returns how far each file has followed the writes. `now` is from
     /// [`Cluster::template_position`](remora_cluster::Cluster::template_position).
     pub fn progress(&self, now: Position, with_reads: bool) -> Vec<FileProgress> {
-        let renders = self.0.lock().clone();
+        let renders = self.files.lock().clone();
         let max_reads = with_reads.then(|| MAX_LISTED_READS / renders.len().max(1));
+        let app = self.app.lock().clone();
         let files = renders.into_iter().map(|(file, render)| {
-            let (progress, read_files) = render.progress(now, max_reads);
+            let (progress, read_files) = render.progress(now, max_reads, app.as_ref());
             (FileProgress { file, ..progress }, read_files)
         });
-        chained_files::combine(files.collect())
+        let mut all = chained_files::combine(files.collect());
+        all.extend(app.and_then(|app| app.progress_of_variables(now, max_reads)));
+        all
+    }
+
+    /// Records that the app gets the files after this number of [`writes`](super::Progress::writes).
+    /// From the first call on, a file is live only once the app has it.
+    pub fn record_app_files(&self, writes: u64, now: Position) {
+        let app = AppInputs { writes, variables: None, refusal: None };
+        for render in self.files.lock().values() {
+            render.progress(now, None, Some(&app));
+        }
+        let mut current = self.app.lock();
+        *current = Some(AppInputs { variables: current.take().and_then(|it| it.variables), ..app });
+    }
+
+    /// Records that the app's variables have the keys of `topics` up to `position`, and all later
+    /// writes while `are_current` holds. Call [`Renders::record_app_files`] first.
+    pub fn record_app_variables(
+        &self,
+        (topics, state): (&BTreeSet<Topic>, &State),
+        position: Position,
+        are_current: impl Fn() -> bool + Send + Sync + 'static,
+    ) {
+        let mut reads = Reads::default();
+        reads.update(topics, state);
+        if let Some(app) = &mut *self.app.lock() {
+            app.variables = Some(Variables { reads, position, are_current: Arc::new(are_current) });
+        }
+    }
+
+    /// Records why the app does not get the writes up to `position`.
+    pub fn record_app_refusal(&self, position: Position, cause: String) {
+        if let Some(app) = &mut *self.app.lock() {
+            app.refusal = Some(FileFailure { position, cause });
+        }
     }
 
     /// Returns the status of each file. A template can compute names from values, so its
     /// dependencies are listed only if `may_read` accepts the keys of those values.
     pub fn status(&self, may_read: &dyn Fn(&[KeyRange]) -> bool) -> Vec<RenderStatus> {
-        self.0.lock().iter().map(|(file, render)| render.status(file, may_read)).collect()
+        self.files.lock().iter().map(|(file, render)| render.status(file, may_read)).collect()
     }
 }
 
@@ -123,10 +172,24 @@ impl Render {
         last.at = Some(SystemTime::now());
     }
 
+    /// Records a write, before its run is recorded. `None`: its number is not known yet.
+    pub(super) fn record_write(&self, number: Option<u64>) {
+        self.last.lock().last_write = number.unwrap_or(u64::MAX);
+    }
+
     /// Returns the progress of this file by itself, with at most `max_reads` keys if that is set.
-    fn progress(&self, now: Position, max_reads: Option<usize>) -> (FileProgress, ReadFiles) {
-        let last = self.last.lock();
+    fn progress(
+        &self,
+        now: Position,
+        max_reads: Option<usize>,
+        app: Option<&AppInputs>,
+    ) -> (FileProgress, ReadFiles) {
+        let mut last = self.last.lock();
         let (mut progress, files) = last.freshness.progress(now);
+        match app {
+            Some(app) if last.last_write > app.writes => app.hold_back(&mut progress, last.taken),
+            _ => last.taken = progress.live,
+        }
         let earlier_reads = last.stall.as_ref().map(|stall| stall.earlier_reads.as_ref());
         if matches!(earlier_reads, Some(None)) {
             progress.reads_at = Position::default();

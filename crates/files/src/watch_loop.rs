@@ -204,6 +204,9 @@ impl Runner {
                 self.record_destinations(job.destinations()).await;
             }
             self.render.done(&report.topics, &state, report.result.outdated().is_some());
+            if report.written > 0 {
+                self.render.record_write(None);
+            }
             let needs_reload = self.reload_handle.is_some() && (report.written > 0 || overdue);
             let mark = (report.topics == topics).then_some(mark);
             self.freshness.record_run(report.to_run(&state, mark), needs_reload);
@@ -444,6 +447,9 @@ impl Runner {
         self.metrics.writes.inc_by(report.written);
         self.progress.send_modify(|progress| {
             progress.writes += report.written;
+            if report.written > 0 {
+                self.render.record_write(Some(progress.writes));
+            }
             let digest = report.digest.or_else(|| (report.written > 0).then(rand::random));
             progress.digest ^= digest.map_or(0, |digest| self.render.set_digest(digest));
             match report.result.outdated() {

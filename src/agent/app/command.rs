@@ -53,6 +53,16 @@ pub(super) fn build(
     Ok(command)
 }
 
+/// Returns the variables with which the app can notify systemd, and feed the unit's watchdog. The
+/// agent does not feed it. `WATCHDOG_PID` names the agent, and without it any process is meant
+/// (sd_watchdog_enabled(3)).
+pub(super) fn unit_variables() -> impl Iterator<Item = (OsString, OsString)> {
+    let has_watchdog =
+        env::var("WATCHDOG_PID").ok().is_none_or(|pid| pid == std::process::id().to_string());
+    let names = ["NOTIFY_SOCKET"].into_iter().chain(has_watchdog.then_some("WATCHDOG_USEC"));
+    names.filter_map(|name| Some((name.into(), env::var_os(name)?)))
+}
+
 /// Returns an error if `execvp` would not find the program, so that no app is stopped in vain.
 pub(super) fn check_program(command: &Command, keys: &KeyVariables) -> anyhow::Result<()> {
     let program = command.argv.first().map_or("", String::as_str);

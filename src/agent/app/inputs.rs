@@ -9,9 +9,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use remora_cluster::Cluster;
-use remora_config::AppSpec;
+use remora_config::{AppSpec, OnChange};
 use remora_files::{Message, Obstacle, Progress, Renders};
-use remora_model::Folded;
+use remora_model::{Folded, Position};
 use remora_registration::is_restarting;
 use remora_state::Topic;
 
@@ -25,6 +25,8 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inputs {
     pub(super) keys: KeyVariables,
+    /// The writes that `keys` have at least.
+    position: Position,
     /// The number of writes that have changed a file.
     writes: u64,
     /// Equal again once the files have their former contents.
@@ -40,13 +42,34 @@ pub(super) struct InputSource {
 
 impl InputSource {
     pub(super) fn read(&self, spec: &AppSpec) -> Result<Inputs, EnvError> {
-        Ok(self.with_keys(variables(&self.cluster.snapshot(), &spec.env, spec.env_names)?))
+        let position = self.cluster.template_position();
+        let keys = variables(&self.cluster.snapshot(), &spec.env, spec.env_names)?;
+        Ok(self.with_variables_of(Inputs { keys, position, ..Inputs::default() }))
     }
 
-    /// Returns the current files with these variables.
-    pub(super) fn with_keys(&self, keys: KeyVariables) -> Inputs {
+    /// Returns the current files with the variables of `inputs`.
+    pub(super) fn with_variables_of(&self, inputs: Inputs) -> Inputs {
         let files = self.files.borrow();
-        Inputs { keys, writes: files.writes, digest: files.digest }
+        Inputs { writes: files.writes, digest: files.digest, ..inputs }
+    }
+
+    /// Tells `remora files` that the app has these inputs, or equal ones. An app that is neither
+    /// signalled nor restarted reads its files by itself, and keeps its variables.
+    pub(super) fn report_taken(&self, spec: &AppSpec, inputs: &Inputs) {
+        if spec.command.is_empty() || spec.on_change == OnChange::Nothing {
+            return;
+        }
+        self.renders.record_app_files(inputs.writes, self.cluster.template_position());
+        if spec.env.is_empty() {
+            return;
+        }
+        let (cluster, prefixes, names) = (self.cluster.clone(), spec.env.clone(), spec.env_names);
+        let taken = inputs.keys.variables.clone();
+        let are_current = move || {
+            variables(&cluster.snapshot(), &prefixes, names).is_ok_and(|now| now.variables == taken)
+        };
+        let reads = (&topics(&spec.env).collect(), &*self.cluster.snapshot());
+        self.renders.record_app_variables(reads, inputs.position, are_current);
     }
 
     /// Returns the keys behind the variables and the files.

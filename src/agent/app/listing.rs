@@ -76,12 +76,18 @@ impl Listing {
         sleep(pause).await;
     }
 
-    /// Takes the node out of service until the agent stops. Returns whether all agents have
-    /// confirmed that. Unlike [`Self::drain`], it waits for an election: no app is held up.
-    pub(in crate::agent) async fn drain_until_stop(&self) -> Result<bool, RegistrationError> {
+    /// Takes the node out of service until the agent stops. Returns whether all connected agents have
+    /// confirmed that, or `None` if it is pending. Unlike [`Self::drain`], it waits for an election:
+    /// no app is held up.
+    pub(in crate::agent) async fn drain_until_stop(
+        &self,
+    ) -> Result<Option<bool>, RegistrationError> {
         self.registration.drain_until_stop().await?;
+        if self.registration.has_pending_changes() {
+            return Ok(None);
+        }
         tracing::info!("drained: this node is out of service");
-        Ok(timeout(CONFIRM_TIMEOUT, self.cluster.reached_all()).await == Ok(true))
+        Ok(Some(timeout(CONFIRM_TIMEOUT, self.cluster.reached_all()).await == Ok(true)))
     }
 
     /// Announces a restart. If a replicated service would have no instance meanwhile, waits until

@@ -101,10 +101,12 @@ impl<'a, 's> Reaction<'a, 's> {
         // Variables that cannot be built do not hold back the signal for a file.
         let app = &mut *self.app;
         let current = app.source.read(app.spec);
-        let current = current.unwrap_or_else(|_| app.source.with_keys(app.inputs.keys.clone()));
+        let current = current.unwrap_or_else(|_| app.source.with_variables_of(app.inputs.clone()));
         if current.differs_from(&app.inputs) {
             app.take_inputs(current);
             app.foreground.send_signal(signal);
+        } else {
+            app.source.report_taken(app.spec, &current);
         }
     }
 
@@ -128,8 +130,10 @@ impl<'a, 's> Reaction<'a, 's> {
     /// incomplete, which is reported.
     fn successor(&mut self) -> Option<Inputs> {
         let app = &*self.app;
+        let position = app.source.cluster.template_position();
         let changed = app.source.read_complete(app.spec, &app.inputs).and_then(|inputs| {
             if !inputs.differs_from(&app.inputs) {
+                app.source.report_taken(app.spec, &inputs);
                 return Ok(None);
             }
             command::check_program(&app.app_command(&inputs)?, &inputs.keys)?;
@@ -147,6 +151,9 @@ impl<'a, 's> Reaction<'a, 's> {
                     tracing::error!("{text}");
                 }
                 app.set_status(Level::Failed, &text);
+                // The reason may have the names of keys, which not every reader of the files may see.
+                let cause = "the app is not restarted: see `remora status` on its host".to_owned();
+                app.source.renders.record_app_refusal(position, cause);
                 None
             }
         }

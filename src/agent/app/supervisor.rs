@@ -110,11 +110,16 @@ impl<'s> Supervisor<'s> {
         for warning in inputs.keys.warnings.iter().filter(|warning| !known.contains(warning)) {
             tracing::warn!("{warning}");
         }
+        self.source.report_taken(self.spec, &inputs);
         self.inputs = inputs;
     }
 
     pub(super) fn app_command(&self, inputs: &Inputs) -> Result<Command> {
-        let command = command::build(&self.spec.command, self.spec.stop, self.spec, &inputs.keys)?;
+        let mut command =
+            command::build(&self.spec.command, self.spec.stop, self.spec, &inputs.keys)?;
+        for (name, value) in command::unit_variables().filter(|_| !self.spec.clean_env) {
+            command.variables.entry(name).or_insert(value);
+        }
         Ok(Command { sockets: self.sockets.for_app()?, ..command })
     }
 

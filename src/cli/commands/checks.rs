@@ -52,7 +52,9 @@ fn worst_level(checks: &[&Check]) -> Level {
 fn state(check: &Check) -> &'static str {
     if is_maintenance(&check.id) {
         "maintenance"
-    } else if [PRESENCE_CHECK, STOPPED_CHECK].contains(&&*check.id) && check.output == LEFT {
+    } else if [PRESENCE_CHECK, STOPPED_CHECK].contains(&&*check.id)
+        && check.output.starts_with(LEFT)
+    {
         "left"
     } else {
         check.status.as_str()

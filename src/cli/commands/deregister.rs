@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use http::StatusCode;
 use serde_json::json;
 
-use remora_client::{Client, Error, Placement};
+use remora_client::{Client, Delivery, Error, Placement};
 use remora_config::Definition;
 use remora_text::printable;
 use remora_text::units::count;
@@ -40,9 +40,15 @@ pub(super) async fn run(args: &Args) -> Result {
         ids.extend(service_ids(file)?);
     }
     let api = args.common.api.open()?;
+    let mut pending = Vec::new();
     for id in &ids {
-        let report = deregister(&api, id, args.any_node).await?;
-        args.common.output.print(&json!({ "deregistered": id }), &report)?;
+        match deregister(&api, id, args.any_node).await? {
+            Some(report) => args.common.output.print(&json!({ "deregistered": id }), &report)?,
+            None => pending.push(printable(id)),
+        }
+    }
+    if !pending.is_empty() {
+        return Err(CliError::pending(&format!("the deregistration of {}", pending.join(", "))));
     }
     Ok(())
 }
@@ -61,7 +67,8 @@ fn service_ids(file: &Path) -> Result<Vec<String>> {
 }
 
 /// Deregisters an instance, and returns the report.
-async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<String> {
+/// Returns what has happened, or `None` if the change is pending.
+async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<Option<String>> {
     let location = local_catalog::locate(api, id).await;
     if let Some(Location::Remote(Placement { node, source, agent })) = &location
         && source == "config"
@@ -91,7 +98,9 @@ async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<String> {
     }
     let instances = local_catalog::instances(api).await;
     let checks = local_catalog::count_checks(api, id).await;
-    api.deregister_service(id).await.map_err(|error| explain(error, id))?;
+    if api.deregister_service(id).await.map_err(|error| explain(error, id))? == Delivery::Pending {
+        return Ok(None);
+    }
     let detail = match &location {
         Some(Location::Remote(Placement { node, .. })) => {
             format!(" on the node {}", printable(node))
@@ -106,7 +115,7 @@ async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<String> {
     } else {
         ""
     };
-    Ok(format!("deregistered {}{detail}{aftermath}", printable(id)))
+    Ok(Some(format!("deregistered {}{detail}{aftermath}", printable(id))))
 }
 
 /// Explains why a request about the instance has failed.

@@ -5,7 +5,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 use remora_admin_api::AgentStatus;
-use remora_client::{Check, Client, Consistency, Visibility, is_maintenance};
+use remora_client::{Check, Client, Consistency, Delivery, Visibility, is_maintenance};
 use remora_lifecycle::subject::PENDING;
 use remora_model::CheckDef;
 use remora_text::printable;
@@ -66,11 +66,6 @@ pub(super) async fn run(args: &Args) -> Result {
     if let Some(id) = args.service.as_ref().filter(|_| !is_switch) {
         check_exists(&api, id).await?;
     }
-    let subject = args.service.as_deref().unwrap_or_default();
-    let is_listed = maintained.iter().any(|entry| entry.service_id == subject);
-    if is_switch && is_listed != args.enable && reads_node && visibility == Visibility::Complete {
-        note!("the catalog does not show that yet; `remora status` lists what is pending");
-    }
     if !is_switch && board.iter().flatten().any(|entry| entry.subject == PENDING) {
         note!("this list may lack a drain or maintenance; `remora status` lists what is pending");
     }
@@ -127,7 +122,12 @@ fn on_other_node(id: &str, node: &str) -> CliError {
 /// Enables or disables maintenance.
 async fn switch(api: &Client, node: &str, args: &Args) -> Result {
     let switched = api.set_maintenance(args.service.as_deref(), args.enable, &args.reason).await;
-    let Err(error) = switched else { return Ok(()) };
+    let error = match switched {
+        Ok(Delivery::Done) => return Ok(()),
+        Ok(Delivery::Pending) if args.enable => return Err(CliError::pending("the maintenance")),
+        Ok(Delivery::Pending) => return Err(CliError::pending("the end of the maintenance")),
+        Err(error) => error,
+    };
     let Some(id) = args.service.as_ref().filter(|_| error.status().is_some()) else {
         return Err(error.into());
     };

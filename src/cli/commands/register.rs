@@ -4,7 +4,7 @@ mod service_flags;
 
 use std::path::{Path, PathBuf};
 
-use remora_client::{Client, Definitions, registration};
+use remora_client::{Client, Definitions, Delivery, registration};
 use remora_config::{Definition, DefinitionFile};
 use remora_model::limits;
 use remora_text::units::count;
@@ -55,22 +55,27 @@ pub(super) async fn run(args: &Args) -> Result {
     }
     let api = args.common.api.open()?;
     let existing = local_catalog::instances(&api).await.unwrap_or_default();
-    let mut bodies = Vec::new();
+    let (mut bodies, mut pending) = (Vec::new(), Vec::new());
     for definition in &definitions {
-        let body = match definition {
-            Definition::Service(def, checks) => {
-                api.register_service(def, checks).await?;
-                registration::service(def, checks)
-            }
+        let (id, delivery, body) = match definition {
+            Definition::Service(def, checks) => (
+                &def.id,
+                api.register_service(def, checks).await?,
+                registration::service(def, checks),
+            ),
             Definition::Check(def) => {
-                api.register_check(def).await?;
-                registration::check(def)
+                (&def.id, api.register_check(def).await?, registration::check(def))
             }
         };
-        if !args.common.output.json {
+        if delivery == Delivery::Pending {
+            pending.push(printable(id));
+        } else if !args.common.output.json {
             output::print(&success_message(&api, definition, &existing).await)?;
         }
         bodies.push(body);
+    }
+    if !pending.is_empty() {
+        return Err(CliError::pending(&format!("the registration of {}", pending.join(", "))));
     }
     match &bodies[..] {
         _ if !args.common.output.json => Ok(()),

@@ -112,11 +112,12 @@ fn unserved_notes(instances: &[UpstreamInstance]) -> String {
 
 fn cells(row: UpstreamInstance) -> [String; 12] {
     let instance = row.instance.as_ref();
+    let is_usable = row.is_usable();
     let (state, reason) = match (instance, row.unreadable) {
         (None, Some(reason)) => ("unknown".to_owned(), reason),
         (None, None) => ("no instance".to_owned(), String::new()),
         // The agent keeps the reason of the last ejection.
-        (Some(instance), _) if row.state == "ejected" => (row.state, instance.reason.clone()),
+        (Some(instance), _) if !is_usable => (row.state, instance.reason.clone()),
         (Some(_), _) => (row.state, String::new()),
     };
     let cells = [

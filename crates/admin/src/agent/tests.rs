@@ -97,8 +97,8 @@ impl Frontends for Recorder {
         vec![format!("1 1 80 {service}.")]
     }
 
-    fn drain(&self) -> BoxFuture<'_, Result<bool, String>> {
-        Box::pin(async { Ok(true) })
+    fn drain(&self) -> BoxFuture<'_, Result<Option<bool>, String>> {
+        Box::pin(async { Ok(Some(true)) })
     }
 }
 

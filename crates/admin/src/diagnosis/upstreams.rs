@@ -98,14 +98,14 @@ fn with_failing_requests(label: &str, rows: &[&UpstreamInstance]) -> Option<Prob
     })
 }
 
-/// Returns a problem if instances are ejected, unless they all are on one node that is down.
+/// Returns a problem if instances are ejected or suspect, unless they all are on one node that is down.
 fn with_ejections(label: &str, rows: &[&UpstreamInstance], nodes: &mut Nodes) -> Option<Problem> {
     // Several listeners may balance over the same instances.
     let mut instances = BTreeMap::new();
     for row in rows {
         let Some(instance) = &row.instance else { continue };
         let known = instances.entry((&instance.node, &instance.id)).or_insert(None);
-        if row.state == "ejected" {
+        if !row.is_usable() {
             *known = Some(instance);
         }
     }

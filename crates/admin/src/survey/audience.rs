@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use remora_access::{Caller, Denied};
 use remora_admin_api::{AgentEntry, AgentState, Coverage};
 use remora_cluster::Absence;
-use remora_model::{Index, Member, NodeId, limits};
+use remora_model::{Index, KeyRange, Member, NodeId, limits};
 use remora_state::State;
 
 use super::scheduler::Results;
@@ -32,10 +32,12 @@ impl<'a> Audience<'a> {
 
     /// Calls `visit` with each answer that the caller may see. Only one is decoded at a time.
     /// Agents that the cluster has removed for their silence after `since` still count as missing.
+    /// With a `key`, those that may not read it do not.
     pub(super) fn visit<T: DeserializeOwned>(
         &self,
         results: &Results,
         since: Index,
+        key: Option<&KeyRange>,
         mut visit: impl FnMut(&Member, Vec<T>),
     ) -> Coverage {
         let refresh_ms = u64::try_from(results.reuse.as_millis()).unwrap_or(u64::MAX);
@@ -61,6 +63,7 @@ impl<'a> Audience<'a> {
             };
             match state {
                 _ if self.is_gone_for_good(member) => continue,
+                _ if key.is_some_and(|key| !self.may_read(member, key)) => continue,
                 AgentState::Stopped => coverage.stopped += 1,
                 AgentState::Unreachable => coverage.unreachable += 1,
                 _ => coverage.not_reported += 1,
@@ -76,7 +79,13 @@ impl<'a> Audience<'a> {
         let has_ended = self.state.has_left(member) || self.state.member(member.id).is_none();
         let node = self.state.node(member.name.as_str());
         let is_sync = node.is_some_and(|node| node.def.meta.get(SYNC_META).is_some());
-        has_ended && (is_sync || self.state.has_joined_by_login(member.id))
+        self.state.have_apps_ended(member.id)
+            || has_ended && (is_sync || self.state.has_joined_by_login(member.id))
+    }
+
+    fn may_read(&self, member: &Member, key: &KeyRange) -> bool {
+        let policies = self.state.policies_of(member.id);
+        policies.is_none_or(|policies| self.state.acl().policies_read(policies, key))
     }
 
     fn explain_absence(&self, member: &Member) -> (AgentState, String) {

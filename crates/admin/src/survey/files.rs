@@ -90,28 +90,36 @@ pub(super) fn summarize(
     let may_see_causes = rights.sees_all(Resource::Service) && rights.sees_all(Resource::Node);
     let mut total = FileCounts::default();
     let mut rollouts: BTreeMap<String, FileRollout> = BTreeMap::new();
-    let agents = audience.visit(results, position.index, |member, files: Vec<FileProgress>| {
-        for file in files {
-            let key_use = selection.key.map(|key| key_use(&file, key, position, rights));
-            if key_use == Some(KeyUse::No) || selection.file.is_some_and(|path| path != file.file) {
-                continue;
+    let key = selection.key.map(|key| KeyRange::one(Bytes::copy_from_slice(key.as_bytes())));
+    let agents = audience.visit(
+        results,
+        position.index,
+        key.as_ref(),
+        |member, files: Vec<FileProgress>| {
+            for file in files {
+                let key_use = selection.key.map(|key| key_use(&file, key, position, rights));
+                if key_use == Some(KeyUse::No)
+                    || selection.file.is_some_and(|path| path != file.file)
+                {
+                    continue;
+                }
+                let verdict = judge(&file, position);
+                let rollout = rollouts.entry(file.file.clone()).or_default();
+                rollout.uses_key = rollout.uses_key.max(key_use.map(|it| it == KeyUse::Yes));
+                count(&mut rollout.counts, verdict.map(|(state, _)| state));
+                count(&mut total, verdict.map(|(state, _)| state));
+                rollout.outdated.extend(verdict.map(|(state, cause)| AgentEntry {
+                    node: member.name.to_string(),
+                    state,
+                    cause: if may_see_causes {
+                        cause.chars().take(MAX_CAUSE_CHARS).collect()
+                    } else {
+                        HIDDEN_CAUSE.to_owned()
+                    },
+                }));
             }
-            let verdict = judge(&file, position);
-            let rollout = rollouts.entry(file.file.clone()).or_default();
-            rollout.uses_key = rollout.uses_key.max(key_use.map(|it| it == KeyUse::Yes));
-            count(&mut rollout.counts, verdict.map(|(state, _)| state));
-            count(&mut total, verdict.map(|(state, _)| state));
-            rollout.outdated.extend(verdict.map(|(state, cause)| AgentEntry {
-                node: member.name.to_string(),
-                state,
-                cause: if may_see_causes {
-                    cause.chars().take(MAX_CAUSE_CHARS).collect()
-                } else {
-                    HIDDEN_CAUSE.to_owned()
-                },
-            }));
-        }
-    });
+        },
+    );
     let files = rollouts.into_iter().map(|(file, rollout)| FileRollout { file, ..rollout });
     let mut files: Vec<FileRollout> = files.collect();
     files.sort_by_key(|it| Reverse((it.counts.failed > 0, it.counts.pending > 0)));

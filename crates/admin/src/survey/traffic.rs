@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use remora_access::Resource;
 use remora_admin_api::{
     CallCounts, CallDetails, CallStats, CalledInstance, CallingHost, Calls, ClusterTraffic,
-    InstanceCalls, Level, UpstreamCalls,
+    InstanceCalls, LastError, Level, UpstreamCalls,
 };
 use remora_model::{Index, Member, Source};
 
@@ -117,13 +117,47 @@ fn keep_worst<T>(rows: &mut Vec<T>, stats: impl Fn(&T) -> &CallStats) -> usize {
     limit_rows(rows)
 }
 
+/// What is amiss with the upstreams of one host for one service, whether or not calls have failed.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+struct Trouble {
+    lacks_instance: bool,
+    fails_open: bool,
+    has_suspect: bool,
+}
+
+impl Trouble {
+    fn add(&mut self, upstream: &UpstreamCalls) {
+        self.lacks_instance |= !upstream.has_instance;
+        self.fails_open |= upstream.fails_open;
+        self.has_suspect |= upstream.has_suspect;
+    }
+
+    fn exists(self) -> bool {
+        self != Trouble::default()
+    }
+}
+
 #[derive(Default)]
 struct Line {
     is_node: bool,
     services: Vec<String>,
-    hosts: usize,
-    hosts_without_instance: usize,
+    hosts: Vec<Trouble>,
+    connections: u64,
+    last_error: Option<LastError>,
     sum: Sum,
+}
+
+impl Line {
+    fn add(&mut self, upstream: UpstreamCalls) {
+        self.sum.add(&upstream.counts);
+        self.connections += u64::from(upstream.connections);
+        let errors = self.last_error.take().into_iter().chain(upstream.last_error);
+        self.last_error = errors.min_by_key(|error| error.age_ms);
+    }
+
+    fn count_hosts(&self, has: impl Fn(&Trouble) -> bool) -> usize {
+        self.hosts.iter().filter(|host| has(host)).count()
+    }
 }
 
 /// Returns the calls between all services, or those from and to `service`.
@@ -134,42 +168,43 @@ pub(super) fn summarize(
 ) -> ClusterTraffic {
     let mut lines: BTreeMap<(String, String), Line> = BTreeMap::new();
     let mut agents =
-        audience.visit(results, Index::MAX, |member, upstreams: Vec<UpstreamCalls>| {
+        audience.visit(results, Index::MAX, None, |member, upstreams: Vec<UpstreamCalls>| {
             let caller = CallerName::of(audience, member);
             // A host may have several upstreams for one service.
-            let mut has_instance: BTreeMap<String, bool> = BTreeMap::new();
+            let mut troubles: BTreeMap<String, Trouble> = BTreeMap::new();
             for upstream in upstreams {
                 let Some(callee) = callee_of(audience, &upstream) else { continue };
                 let is_selected = service.is_none_or(|name| {
                     name == upstream.service || caller.services.iter().any(|own| own == name)
                 });
                 if is_selected {
-                    *has_instance.entry(callee.clone()).or_insert(true) &= upstream.has_instance;
-                    lines
-                        .entry((caller.name.clone(), callee))
-                        .or_default()
-                        .sum
-                        .add(&upstream.counts);
+                    troubles.entry(callee.clone()).or_default().add(&upstream);
+                    lines.entry((caller.name.clone(), callee)).or_default().add(upstream);
                 }
             }
-            for (callee, has_instance) in has_instance {
+            for (callee, trouble) in troubles {
                 let line = lines.entry((caller.name.clone(), callee)).or_default();
                 if line.services.is_empty() {
                     (line.is_node, line.services) = (caller.is_node, caller.services.clone());
                 }
-                line.hosts += 1;
-                line.hosts_without_instance += usize::from(!has_instance);
+                line.hosts.push(trouble);
             }
         });
-    agents.complete &= audience.access.rights.sees_all(Resource::Service);
+    let rights = &audience.access.rights;
+    agents.complete &= rights.sees_all(Resource::Service);
+    let sees_errors = rights.sees_all(Resource::Service) && rights.sees_all(Resource::Node);
     let calls = lines.into_iter().map(|((caller, callee), line)| Calls {
         caller,
         caller_is_node: line.is_node,
-        caller_services: line.services,
         callee,
-        hosts: line.hosts,
-        hosts_without_instance: line.hosts_without_instance,
-        stats: line.sum.stats(line.hosts_without_instance > 0),
+        hosts: line.hosts.len(),
+        hosts_without_instance: line.count_hosts(|host| host.lacks_instance),
+        hosts_failing_open: line.count_hosts(|host| host.fails_open),
+        hosts_with_suspect: line.count_hosts(|host| host.has_suspect),
+        connections: line.connections,
+        stats: line.sum.stats(line.hosts.iter().any(|host| host.exists())),
+        last_error: line.last_error.filter(|_| sees_errors).map(|error| error.text),
+        caller_services: line.services,
     });
     let mut calls: Vec<Calls> = calls.collect();
     let omitted = keep_worst(&mut calls, |row| &row.stats);
@@ -193,16 +228,18 @@ pub(super) fn itemize(
     let mut hosts = Vec::new();
     let mut targets: BTreeMap<(String, String), Target> = BTreeMap::new();
     let mut agents =
-        audience.visit(results, Index::MAX, |member, mut upstreams: Vec<UpstreamCalls>| {
+        audience.visit(results, Index::MAX, None, |member, mut upstreams: Vec<UpstreamCalls>| {
             upstreams
                 .retain(|upstream| callee_of(audience, upstream).is_some_and(|it| it == callee));
             if upstreams.is_empty() || CallerName::of(audience, member).name != caller {
                 return;
             }
-            let mut sum = Sum::default();
-            upstreams.iter().for_each(|upstream| sum.add(&upstream.counts));
-            let has_instance = upstreams.iter().all(|upstream| upstream.has_instance);
-            let stats = sum.stats(!has_instance);
+            let (mut sum, mut trouble) = (Sum::default(), Trouble::default());
+            for upstream in &upstreams {
+                sum.add(&upstream.counts);
+                trouble.add(upstream);
+            }
+            let (has_instance, stats) = (!trouble.lacks_instance, sum.stats(trouble.exists()));
             hosts.push(CallingHost { node: member.name.to_string(), has_instance, stats });
 
             let mut ejected = BTreeSet::new();

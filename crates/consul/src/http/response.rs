@@ -28,6 +28,7 @@ const EFFECTIVE: HeaderName = HeaderName::from_static("x-consul-effective-consis
 /// The header that reports a cache hit or miss.
 const CACHE: HeaderName = HeaderName::from_static("x-cache");
 /// The number of keys that the JSON omits because they are not UTF-8.
+const PENDING: HeaderName = HeaderName::from_static("x-remora-pending");
 const OMITTED: HeaderName = HeaderName::from_static("x-remora-omitted");
 
 /// The freshness of a response.
@@ -175,6 +176,11 @@ pub fn add_omitted(headers: &mut HeaderMap, omitted: u64) {
     if omitted > 0 {
         headers.insert(OMITTED, HeaderValue::from(omitted));
     }
+}
+
+/// Says that the agent has accepted a change which the cluster does not have yet.
+pub fn add_pending(headers: &mut HeaderMap) {
+    headers.insert(PENDING, HeaderValue::from_static("true"));
 }
 
 /// Adds the freshness headers of a failed read of the catalog.

@@ -15,6 +15,19 @@ use crate::Signal;
 pub const SECRETS: [&str; 4] =
     ["REMORA_JOIN_TOKEN", "REMORA_TOKEN", "CONSUL_HTTP_TOKEN", "REMORA_PASSWORD"];
 
+/// The variables by which systemd addresses one process: its sockets, its notifications and its
+/// watchdog (systemd.exec(5)). In any other process they are wrong.
+const OF_MAIN_PROCESS: [&str; 8] = [
+    "LISTEN_FDS",
+    "LISTEN_FDNAMES",
+    "LISTEN_PID",
+    "LISTEN_PIDFDID",
+    "FDSTORE",
+    "NOTIFY_SOCKET",
+    "WATCHDOG_PID",
+    "WATCHDOG_USEC",
+];
+
 /// What this process was started with, and changes for itself.
 static INHERITED: OnceLock<Inherited> = OnceLock::new();
 
@@ -46,11 +59,13 @@ pub struct Command {
 }
 
 impl Command {
-    /// Returns a command with the streams and the environment of this process, without [`SECRETS`]
-    /// and the variables of [`withhold_variables`].
+    /// Returns a command with the streams and the environment of this process, without [`SECRETS`],
+    /// systemd's variables for this process, and those of [`withhold_variables`].
     pub fn new(argv: &[String], stop: Stop) -> Command {
         let withheld = WITHHELD.get().copied().unwrap_or_default();
-        let is_hidden = |name: &OsString| SECRETS.iter().chain(withheld).any(|it| name == it);
+        let is_hidden = |name: &OsString| {
+            SECRETS.iter().chain(&OF_MAIN_PROCESS).chain(withheld).any(|it| name == it)
+        };
         let ignored = INHERITED.get().map(|inherited| &inherited.ignored_signals);
         let mut ignored_signals = ignored.cloned().unwrap_or_default();
         // A shell starts background jobs with SIGINT and SIGQUIT ignored.

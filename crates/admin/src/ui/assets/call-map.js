@@ -25,9 +25,13 @@ export const percent = (ratio) => (ratio > 0 && ratio < 0.001 ? "<0.1%" : `${+(r
 export const callsUrl = ({ caller, callee }) => href("calls", "", { caller, callee });
 
 /** @type {(row: Object) => string} A word or two for the badge of a row with figures of calls. */
-export function callState({ level, requests, hosts_without_instance, has_instance, ejected_by }) {
+export function callState(row) {
+  const { level, requests, errors, hosts_without_instance, has_instance, ejected_by } = row;
   if (hosts_without_instance > 0 || has_instance === false) return "no instance";
   if (ejected_by > 0) return `ejected by ${plural(ejected_by, "host")}`;
+  if (level === "warning" && row.hosts_failing_open > 0) return "fails open";
+  if (level === "warning" && row.hosts_with_suspect > 0) return "silent instance";
+  if (level === "warning" && errors === 0) return "degraded";
   return { critical: "failing", warning: "errors", passing: requests > 0 ? "passing" : "idle" }[level];
 }
 

@@ -2,6 +2,7 @@
 
 import { callLevel, callMap, callState, callsUrl, percent } from "./call-map.js";
 import { milliseconds, perSecond } from "./charts.js";
+import { h } from "./dom.js";
 import { number } from "./format.js";
 import { serverOnly } from "./permissions.js";
 import { href } from "./route.js";
@@ -12,7 +13,7 @@ import { badge, card, link, mono, muted, pageHeader, select } from "./widgets.js
 /** @typedef {import("./dom.js").Content} Content */
 
 const LEVELS = ["critical", "warning", "passing"];
-const LEAD = "Figures are of the last minute. A retried request counts once per attempt.";
+const LEAD = "Figures are of the last minute. A call counts once, as it ends for its client.";
 const MAP_HINT = "Click a line for its hosts and instances.";
 
 const figure = (title, field, format) =>
@@ -21,7 +22,10 @@ const figure = (title, field, format) =>
 const STATUS_COLUMN = {
   title: "Status",
   sort: ({ level }) => LEVELS.indexOf(level),
-  cell: (row) => badge(callLevel(row), callState(row)),
+  cell: (row) => [
+    badge(callLevel(row), callState(row)),
+    row.last_error && h("small", { class: "reason" }, row.last_error),
+  ],
 };
 const FIGURE_COLUMNS = [
   figure("Rate", "rate", perSecond),
@@ -54,6 +58,7 @@ const callTable = ({ calls, agents }, empty) =>
       },
       STATUS_COLUMN,
       figure("Hosts", "hosts", number),
+      figure("Open", "connections", number),
       ...FIGURE_COLUMNS,
     ],
   });

@@ -16,6 +16,7 @@ const collator = new Intl.Collator("en", { numeric: true });
 export const STATE_LEVELS = {
   critical: "critical",
   ejected: "warning",
+  suspect: "warning",
   errors: "warning",
   warning: "warning",
   maintenance: "maintenance",
@@ -61,7 +62,7 @@ export function instancesOf({ service, instances }) {
   const balanced = instances.map((instance) => {
     const checked = catalog.get(keyOf(instance));
     catalog.delete(keyOf(instance));
-    if (instance.state === "ejected") return { ...instance, isBalanced: true };
+    if (["ejected", "suspect"].includes(instance.state)) return { ...instance, isBalanced: true };
     const checkState = checked?.state === "warning" ? "warning" : "passing";
     const state = instance.recent_errors > 0 ? "errors" : checkState;
     const isIdleFallback = instance.state === "fallback" && !instance.rate;
@@ -87,7 +88,7 @@ function targetsOf(upstream, max) {
 
 function edge({ state, rate = 0, isBalanced, isIdleFallback }, index, count, totalRate) {
   const y = index + 0.5;
-  const isUsed = isBalanced && !isIdleFallback && state !== "ejected";
+  const isUsed = isBalanced && !isIdleFallback && state !== "ejected" && state !== "suspect";
   return svg("path", {
     class: `${STATE_LEVELS[state]}${isUsed ? "" : " unused"}`,
     d: `M0,${count / 2}C5,${count / 2} 5,${y} 10,${y}`,

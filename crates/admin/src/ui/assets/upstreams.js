@@ -46,6 +46,8 @@ function healthOf({ recent_errors, unreadable }, instances, series) {
   if (errors > 0 && errors >= latest(series.requests)) return ["critical", "all failing"];
   const ejected = instances.filter(({ state }) => state === "ejected").length;
   if (ejected > 0) return ["warning", `${number(ejected)} ejected`];
+  const suspect = instances.filter(({ state }) => state === "suspect").length;
+  if (suspect > 0) return ["warning", `${number(suspect)} suspect`];
   return recent_errors > 0 ? ["warning", "errors"] : ["passing", "passing"];
 }
 

@@ -69,5 +69,6 @@ impl Progress {
         let check = CheckDef::new(SERVICE, "Import from Consul", CheckKind::Ttl { ttl: TTL });
         api.register_service(&ServiceDef::new(SERVICE, SERVICE), &[CheckDef { initial, ..check }])
             .await
+            .map(drop)
     }
 }
