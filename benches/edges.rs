@@ -179,7 +179,6 @@ async fn start(
         peer_port: 8300,
         exec_checks: false,
         supervises_app: false,
-        listed_early: [].into(),
         recovery: Duration::ZERO,
         lasting_drain: Duration::from_secs(15),
         wan_address: None,

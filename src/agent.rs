@@ -42,7 +42,6 @@ use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Shutdown, Signal, TaskContext, process, run_blocking,
 };
 use remora_link::Links;
-use remora_model::Folded;
 use remora_net::SocketStore;
 use remora_proxy::{Listen, Proxy};
 use remora_registration::{KubernetesSync, Registration};
@@ -218,11 +217,6 @@ impl Agent {
         let is_sync = resolved.kubernetes_sync.is_some();
         if is_sync {
             resolved.registration.meta.insert(remora_admin::SYNC_META.into(), "true".into());
-        }
-        if resolved.registration.supervises_app {
-            let own = resolved.registration.services.iter().map(|(def, _)| Folded::new(&def.name));
-            resolved.registration.listed_early =
-                remora_files::services_read(&resolved.files, &cluster, own.collect())?;
         }
         let (own, context) = (cluster.clone(), presence.clone());
         let registration =

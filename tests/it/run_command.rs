@@ -350,13 +350,23 @@ fn an_app_that_lists_itself_starts_with_its_final_file() {
     for (name, text) in [("peer", "{{ service('peer') | length }}"), ("all", of_all)] {
         let config = format!(
             "services: [{{ name: {name}, port: 7000 }}]\n\
-             templates: [{{ contents: \"{text}\", destination: peers, wait: {{ min: 1h, max: 1h }} }}]"
+             templates: [{{ contents: \"{text}\", destination: peers }}]"
         );
         let mut job =
             RunProcess::start(&server, &config, &["--on-change", "hup"], &["cat", "peers"]);
         assert_eq!(job.code(), Some(0), "{}", job.read("log"));
         assert_eq!(job.read("out"), "1");
     }
+}
+
+#[test]
+fn an_app_that_lists_itself_does_not_wait_out_the_delay_of_its_template() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let config = "services: [{ name: peer, port: 7000 }]\n\
+                  templates: [{ contents: \"{{ service('peer') | length }}\", destination: peers, \
+                  wait: { min: 1h, max: 1h } }]";
+    let job = RunProcess::start(&server, config, &["--wait-timeout", "1h"], &["echo", "started"]);
+    job.wait_for_output("started");
 }
 
 #[test]

@@ -102,7 +102,6 @@ impl Agent {
             check_tls: Vec::new(),
             exec_checks: false,
             supervises_app: false,
-            listed_early: [].into(),
             recovery: Duration::ZERO,
             lasting_drain: Duration::from_secs(15),
             wan_address: None,

@@ -442,7 +442,6 @@ fn members(
         check_tls: super::check_tls::resolve(&file.check_tls)?,
         exec_checks: file.exec_checks,
         supervises_app: false,
-        listed_early: [].into(),
         recovery: if flags.sidecar { POD_RECOVERY } else { Duration::ZERO },
         lasting_drain: if flags.sidecar { LASTING_POD_DRAIN } else { LASTING_DRAIN },
         data_dir: data_dir.clone(),

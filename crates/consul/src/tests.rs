@@ -117,7 +117,6 @@ impl Api {
                 check_tls: Vec::new(),
                 exec_checks: true,
                 supervises_app: false,
-                listed_early: [].into(),
                 recovery: Duration::ZERO,
                 lasting_drain: Duration::from_secs(15),
                 wan_address: None,

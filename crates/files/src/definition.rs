@@ -1,11 +1,9 @@
 //! The entries of `templates:` and `files:`, valid and ready to run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use remora_cluster::Cluster;
-use remora_model::Folded;
 use remora_render::{Dependency, ForEach, Host, INLINE, Template};
 use remora_state::{SnapshotScope, State};
 
@@ -40,35 +38,10 @@ pub fn check(config: &Config) -> Result<(), Error> {
 
 /// Returns whether a template reads a key while the cluster is empty. It may read more with data.
 pub fn reads_keys(spec: &TemplateSpec) -> Result<bool, Error> {
-    let reads = first_reads(spec, &Arc::default())?;
-    Ok(reads.iter().any(|read| matches!(read, Dependency::Key(_) | Dependency::Prefix(_))))
-}
-
-/// Returns those of `services` that a template reads while the cluster is empty. One that lists all
-/// services is taken to read each.
-pub fn services_read(
-    config: &Config,
-    cluster: &Cluster,
-    mut services: BTreeSet<Folded>,
-) -> Result<BTreeSet<Folded>, Error> {
-    let environment = Arc::new(super::environment_of(cluster, config));
-    let mut reads = Vec::new();
-    for spec in &config.templates {
-        reads.extend(first_reads(spec, &environment)?);
-    }
-    if !reads.contains(&Dependency::Services) {
-        services.retain(|name| reads.contains(&Dependency::Service(name.clone())));
-    }
-    Ok(services)
-}
-
-fn first_reads(
-    spec: &TemplateSpec,
-    environment: &Arc<BTreeMap<String, String>>,
-) -> Result<Vec<Dependency>, Error> {
     let state = Arc::new(State::new(SnapshotScope::Shared));
     let host: Arc<dyn Host> = Arc::new(LocalHost::default());
-    Ok(compile(spec)?.render(&state, environment, &host).reads.into_iter().collect())
+    let reads = compile(spec)?.render(&state, &Arc::default(), &host).reads;
+    Ok(reads.iter().any(|read| matches!(read, Dependency::Key(_) | Dependency::Prefix(_))))
 }
 
 /// Returns all entries by the file or directory that they write. Reads and compiles the templates.

@@ -3,9 +3,8 @@
 //! Each instance has a check of its own. A check of the node would also hide what the app may need in
 //! order to start, such as a database that another process has registered here.
 
-use std::collections::BTreeSet;
-
 use remora_model::{CheckDef, CheckKind, Folded, Health, Source};
+use remora_state::State;
 
 use super::local_state::{Check, Edit, LocalState, Service};
 
@@ -13,10 +12,16 @@ fn check_id(instance: &str) -> String {
     format!("agentStarting:{instance}")
 }
 
-/// Returns the edits that take the instances out of service, except those of the `listed` services.
-pub(super) fn hold(local: &LocalState, listed: &BTreeSet<Folded>) -> Vec<Edit> {
-    let held = local.services().filter(|service| !listed.contains(&Folded::new(&service.def.name)));
-    held.map(|service| Edit::PutCheck(starting_check(service))).collect()
+/// Returns whether an instance of the service on this node is out of service until its app starts.
+pub fn awaits_app(state: &State, node: &Folded, service: &Folded) -> bool {
+    let mut own =
+        state.instances_on_node(node).filter(|row| Folded::new(&row.def.name) == *service);
+    own.any(|row| state.check(node, &check_id(&row.def.id)).is_some())
+}
+
+/// Returns the edits that take all instances out of service.
+pub(super) fn hold(local: &LocalState) -> Vec<Edit> {
+    local.services().map(|service| Edit::PutCheck(starting_check(service))).collect()
 }
 
 fn starting_check(service: &Service) -> Check {

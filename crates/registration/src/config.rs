@@ -1,6 +1,6 @@
 //! Configuration: the node, and the services of the config file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use remora_health::{CheckTls, TlsTable};
-use remora_model::{CheckDef, Folded, Health, NodeName, ServiceDef, SortedMap, Source};
+use remora_model::{CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
 use remora_state::{NodeDef, PRESENT, State, presence_check};
 
 use super::local_state::{Check, Edit, LocalState};
@@ -41,8 +41,6 @@ pub struct Config {
     /// True if the app starts and stops with the agent. The configured instances are then out of
     /// service until `Registration::release_instances`.
     pub supervises_app: bool,
-    /// The services that are in service before that, because the app's first files must list them.
-    pub listed_early: BTreeSet<Folded>,
     /// For how long a check that has turned critical runs every second.
     pub recovery: Duration,
     /// The time after which the status reports a drain.
@@ -82,7 +80,7 @@ impl Config {
             local.edit(edit);
         }
         if self.supervises_app {
-            for edit in app_start::hold(&local, &self.listed_early) {
+            for edit in app_start::hold(&local) {
                 local.edit(edit);
             }
         }

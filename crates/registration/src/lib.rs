@@ -68,6 +68,7 @@ use lasting_drain::LastingDrain;
 use worker::Worker;
 
 pub use alias_check::restrict_alias;
+pub use app_start::awaits_app;
 pub use check_ids::name_checks;
 pub use config::Config;
 pub use error::RegistrationError;

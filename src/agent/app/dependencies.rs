@@ -22,6 +22,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between two attempts to connect.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
+/// The most that a start waits in [`list_own`], during which its instances get traffic. It takes
+/// longer only if a template has a `wait` or `min_interval`, whose change then meets a running app.
+pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Waits until the agent is ready, and all dependencies are available. An error names the missing
 /// one.
 pub(super) async fn wait(
@@ -58,7 +62,7 @@ pub(super) async fn wait(
 }
 
 /// Puts those of the agent's own instances in service without which the app may never start: the
-/// ones that it waits for, and the ones that its files turn out to list, such as a list of peers.
+/// ones that it waits for, and the ones that its files list, such as a list of peers.
 pub(super) async fn release_own(
     listing: &Listing,
     source: &InputSource,
@@ -79,6 +83,25 @@ pub(super) async fn release_own(
             return pending().await;
         }
     }
+}
+
+/// Waits until the files have those of the agent's own instances that they list. Otherwise they would
+/// change just after the start, and the app would be restarted, or get a signal before it handles it.
+pub(super) async fn list_own(listing: &Listing, source: &InputSource) {
+    if listing.is_empty() {
+        return;
+    }
+    // A template that lists all services reads the agent's own only after their registration.
+    source.caught_up().await;
+    let services = source.services();
+    if !listing.has_instance_of(&services) {
+        return;
+    }
+    for name in &services {
+        listing.release(Some(name.clone())).await;
+    }
+    listing.until_released(&services).await;
+    source.caught_up().await;
 }
 
 /// Returns what is missing while a readiness condition is not met.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
 use remora_config::{AppSpec, OnChange};
@@ -20,6 +20,8 @@ use super::environment::{EnvError, KeyVariables, topics, variables};
 /// How long a file may fail before `--once` gives up. That leaves time for a retry, and for the first
 /// results of the agent's own checks.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The progress of files has no notification.
+const PROGRESS_POLL: Duration = Duration::from_millis(10);
 
 /// The inputs at one moment.
 #[derive(Debug, Clone, Default)]
@@ -125,6 +127,18 @@ impl InputSource {
             let _ = files.wait_for(|it| it.open_updates.range(..=last).next().is_none()).await;
             let requested = files.borrow().requested_reloads;
             let _ = files.wait_for(|it| it.finished_reloads >= requested).await;
+        }
+    }
+
+    /// Waits until each file has all writes that this agent has now, or has failed.
+    pub(super) async fn caught_up(&self) {
+        let wanted = self.cluster.template_position();
+        loop {
+            let files = self.renders.progress(self.cluster.template_position(), false);
+            if files.iter().all(|file| file.live.includes(wanted) || file.failure.is_some()) {
+                return;
+            }
+            sleep(PROGRESS_POLL).await;
         }
     }
 

@@ -9,7 +9,7 @@ use remora_cluster::Cluster;
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
 use remora_model::{Folded, Health};
 use remora_registration::{
-    Registration, RegistrationError, RestartPhase, app_instances, replicated_services,
+    Registration, RegistrationError, RestartPhase, app_instances, awaits_app, replicated_services,
     service_that_needs,
 };
 use remora_state::{State, Topic};
@@ -117,6 +117,17 @@ impl Listing {
     pub(super) async fn release(&self, service: Option<Folded>) {
         // An error means that the agent is stopping.
         let _ = self.registration.release_instances(service).await;
+    }
+
+    pub(super) fn has_instance_of(&self, services: &[Folded]) -> bool {
+        let (state, node) = (self.cluster.snapshot(), self.cluster.name().folded());
+        state.instances_on_node(&node).any(|row| services.contains(&Folded::new(&row.def.name)))
+    }
+
+    /// Waits until the catalog shows the [`Self::release`] of these services.
+    pub(super) async fn until_released(&self, services: &[Folded]) {
+        let node = self.cluster.name().folded();
+        self.until(|state| !services.iter().any(|name| awaits_app(state, &node, name))).await;
     }
 
     /// Discards the results of the old app's checks.

@@ -199,6 +199,10 @@ async fn wait_until_ready(
         failed = failed, if spec.once => failed?,
         never = dependencies::release_own(listing, source, &spec.wait_for) => match never {},
     }
+    let max_wait = spec.wait_timeout.min(dependencies::LISTING_TIMEOUT);
+    if timeout(max_wait, dependencies::list_own(listing, source)).await.is_err() {
+        tracing::warn!("starting the command although its files lack this agent's instances");
+    }
     wait_until_held(&source.cluster, keys, &spec.env).await.context(NOT_STARTED)?;
     if spec.once {
         source.wait_for_reloads().await?;

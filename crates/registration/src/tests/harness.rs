@@ -32,7 +32,6 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         check_tls: Vec::new(),
         exec_checks: false,
         supervises_app: false,
-        listed_early: [].into(),
         recovery: Duration::ZERO,
         lasting_drain: Duration::from_secs(15),
         wan_address: None,
