@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use remora_render::{Dependency, ForEach, Host, INLINE, Template};
-use remora_state::{SnapshotScope, State};
+use remora_render::{ForEach, Host, INLINE, Template};
 
 use super::config::{Config, PrefixSpec, TemplateSource, TemplateSpec};
 use super::error::Error;
@@ -34,14 +33,6 @@ pub fn check(config: &Config) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-/// Returns whether a template reads a key while the cluster is empty. It may read more with data.
-pub fn reads_keys(spec: &TemplateSpec) -> Result<bool, Error> {
-    let state = Arc::new(State::new(SnapshotScope::Shared));
-    let host: Arc<dyn Host> = Arc::new(LocalHost::default());
-    let reads = compile(spec)?.render(&state, &Arc::default(), &host).reads;
-    Ok(reads.iter().any(|read| matches!(read, Dependency::Key(_) | Dependency::Prefix(_))))
 }
 
 /// Returns all entries by the file or directory that they write. Reads and compiles the templates.

@@ -70,7 +70,7 @@ pub use config::{
     Account, Argv, Attributes, Config, ForEachSpec, Guard, PrefixSpec, ReloadAction, ReloadSpec,
     ShrinkLimit, Slots, TemplateSource, TemplateSpec, Wait,
 };
-pub use definition::{check, reads_keys};
+pub use definition::check;
 pub use error::Error;
 pub use host::LocalHost;
 pub use message::Message;

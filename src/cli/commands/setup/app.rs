@@ -58,7 +58,7 @@ pub(in crate::cli) struct Args {
 }
 
 pub(in crate::cli) async fn run(args: &Args) -> Result {
-    let mut plan = read_plan(args).map_err(CliError::usage)?;
+    let plan = read_plan(args).map_err(CliError::usage)?;
     let services: Vec<String> = plan.rules.keys().cloned().collect();
     let names: Vec<String> = services.iter().map(|service| format!("app-{service}")).collect();
     let dir = args.dir.clone().unwrap_or_else(|| format!("app-{}", services.join("+")).into());
@@ -142,6 +142,7 @@ fn read_plan(args: &Args) -> anyhow::Result<Plan> {
         is_access_used || !args.app.has_access(),
         "--group and --mode apply only to files that have neither `group` nor `mode`: edit the file"
     );
+    plan.check_access()?;
     Ok(plan)
 }
 

@@ -187,6 +187,8 @@ impl Plan {
         if let Some(fields) = entry.as_object_mut() {
             fields.insert("source".to_owned(), format!("/etc/remora/templates/{name}").into());
         }
+        // A later `--keys` takes effect at once, but a mode only at the next installation.
+        self.reads_keys |= calls_key_function(&String::from_utf8_lossy(&contents));
         let known = self.sources.entry(name).or_insert_with(|| contents.clone());
         ensure!(*known == contents, "--template {text}: another template has this file name");
         self.entries.entry("templates").or_default().push(entry);
@@ -194,7 +196,7 @@ impl Plan {
     }
 
     /// Fails if every user of the host could read a file that may have the values of keys.
-    fn check_access(&self) -> Result<()> {
+    pub fn check_access(&self) -> Result<()> {
         if let Some(file) = self.find_exposed(&self.templates) {
             bail!(
                 "{} may hold the values of keys: specify who can read it. Add --group GROUP for the \
@@ -214,8 +216,8 @@ impl Plan {
         files.find(|file| self.templates.iter().any(|own| own.destination.as_path() == *file))
     }
 
-    /// Checks the config as an agent does, except for what depends on its host, and who can read its files.
-    pub fn check(&mut self, config: &str) -> Result<()> {
+    /// Checks the config as an agent does, except for what depends on its host.
+    pub fn check(&self, config: &str) -> Result<()> {
         let mut file = remora_config::parse(Path::new(super::CONFIG), config)?;
         file.templates.clone_from(&self.templates);
         file.cluster.token_file = None;
@@ -226,12 +228,7 @@ impl Plan {
         };
         let resolved = remora_config::resolve(file, &flags)?;
         resolved.registration.check()?;
-        remora_files::check(&resolved.files)?;
-        // A later `--keys` takes effect at once, but a mode only at the next installation.
-        for template in &resolved.files.templates {
-            self.reads_keys |= remora_files::reads_keys(template)?;
-        }
-        self.check_access()
+        Ok(remora_files::check(&resolved.files)?)
     }
 
     pub fn config(&self, datacenter: &str, join: &[String], advertise: &str) -> Result<String> {
@@ -278,6 +275,30 @@ fn rule(resource: &str, name: &str, level: &str) -> String {
     format!("{resource} {} {{ policy = \"{level}\" }}\n", json!(name))
 }
 
+/// Returns whether a template in either syntax names a function that reads keys. A trial rendering
+/// would miss those in loops and conditions, and would run the template's plugins on this machine.
+fn calls_key_function(template: &str) -> bool {
+    const FUNCTIONS: [&str; 11] = [
+        "key",
+        "key_or",
+        "keyOrDefault",
+        "ls",
+        "safeLs",
+        "tree",
+        "safeTree",
+        "explode",
+        "gets",
+        "getv",
+        "getvs",
+    ];
+    let tags = [("{{", "}}"), ("{%", "%}")].into_iter().flat_map(|(open, close)| {
+        template.split(open).skip(1).filter_map(move |rest| rest.split(close).next())
+    });
+    // A field or a variable of the same name has a prefix.
+    let is_separator = |c: char| !c.is_alphanumeric() && !"_.$".contains(c);
+    tags.flat_map(|tag| tag.split(is_separator)).any(|word| FUNCTIONS.contains(&word))
+}
+
 #[cfg(test)]
 mod tests {
     use remora_access::{Resource, parse_rules};
@@ -287,16 +308,15 @@ mod tests {
     /// Returns the group and mode of each template in the config, or the error.
     fn access_of(apps: &[&str]) -> Result<String> {
         let dir = tempfile::tempdir()?;
-        fs::write(dir.path().join("t"), "{{ service('db') | length }}")?;
+        fs::write(dir.path().join("t"), "text")?;
         fs::write(dir.path().join("secret"), "{{ key('a/password') }}")?;
         let mut plan = Plan::default();
         for app in apps {
             let app: Description = remora_config::parse_as(Path::new("app.yaml"), app)?;
             plan.add(&app, dir.path())?;
         }
-        let config = plan.config("dc1", &["127.0.0.1:8300".to_owned()], "join")?;
-        plan.check(&config)?;
-        let config = remora_config::parse(Path::new("c"), &config)?;
+        plan.check_access()?;
+        let config = remora_config::parse(Path::new("c"), &plan.config("dc1", &[], "join")?)?;
         let mut access = Vec::new();
         for template in config.templates {
             let mode = template.mode.map(|mode| format!("{:o}", mode.0));
@@ -351,6 +371,19 @@ mod tests {
         ] {
             let app = parse(file).with_access_of(&arguments);
             assert_eq!(app.access().unwrap(), (group, Some(mode)), "{file}");
+        }
+    }
+
+    #[test]
+    fn a_key_function_is_found_wherever_it_is_called() {
+        for (template, expected) in [
+            ("{% for i in service('db') %}{{ i.host }}:{{ key('a/pw') }}{% endfor %}", true),
+            ("{%- set all = tree('a/') -%}", true),
+            (r#"{{ range service "db" }}{{ "a/pw" | keyOrDefault "" }}{{ end }}"#, true),
+            ("key: {{ service('db') | length }} tree", false),
+            ("{{ range $key, $value := .Meta }}{{ pair.key }}{{ cache_key }}", false),
+        ] {
+            assert_eq!(calls_key_function(template), expected, "{template}");
         }
     }
 
