@@ -347,3 +347,28 @@ fn after_a_recovery_only_the_keys_of_a_newer_backup_need_no_consent() {
     run_ok(&server, &as_admin("remora snapshot restore --keys-only backup; remora kv get a"));
     assert!(!run_ok(&server, &as_admin("remora acl policy list")).contains("later"));
 }
+
+#[test]
+fn no_client_undoes_a_revocation_by_restoring_another_clusters_backup_again() {
+    const LEAKED: &str = "00000000-0000-4000-8000-00000000000a";
+    let start = |name| Agent::start(AgentSpec::server(name).with("acl: { enabled: true }"));
+    let (lost, rebuilt) = (start("lost"), start("rebuilt"));
+    let save = format!("remora acl token create --accessor {LEAKED}; remora snapshot save backup");
+    run_ok(&lost, &format!("remora acl bootstrap > management; {}", as_admin(&save)));
+    let backup = std::fs::read(lost.path("backup")).unwrap();
+    let restore = |token: &str, path| {
+        rebuilt.client().with_token(token.trim()).put(path, backup.clone()).unwrap()
+    };
+    assert_eq!(restore(&run_ok(&rebuilt, "remora acl bootstrap"), "/v1/snapshot").status, 200);
+
+    let manager = run_ok(&lost, "cat management");
+    let admin = rebuilt.client().with_token(manager.trim());
+    let token = format!("/v1/acl/token/{LEAKED}");
+    assert_eq!(admin.delete(&token).unwrap().status, 200);
+    for path in ["/v1/snapshot", "/admin/snapshot"] {
+        assert_has(&restore(&manager, path).text(), &["--with-access"]);
+        assert_ne!(admin.get(&token).unwrap().status, 200);
+    }
+    assert_eq!(restore(&manager, "/v1/snapshot?with_access").status, 200);
+    assert_eq!(admin.get(&token).unwrap().status, 200);
+}

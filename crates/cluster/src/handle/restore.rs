@@ -55,20 +55,26 @@ impl RestoreOptions {
         }
     }
 
-    /// Fails if the restore of a backup of `cluster` must keep access control, but cannot yet.
-    fn check_level(self, state: &State, cluster: u128) -> Result<(), CommandRejected> {
-        let has_access_control = !(state.acl().is_untouched() && state.accounts().are_untouched());
-        if state.supports(Feature::RestoreKeepsAccess)
-            || self.with_access
-            || self.allow_open
-            || cluster != state.identity().cluster
-            || !has_access_control
-        {
+    /// Fails if the restore of a backup of `cluster` may undo a revocation, because it cannot keep the
+    /// current access control.
+    fn check_revocations(self, state: &State, cluster: u128) -> Result<(), CommandRejected> {
+        let is_untouched = state.acl().is_untouched() && state.accounts().are_untouched();
+        if self.with_access || self.allow_open || is_untouched {
             return Ok(());
         }
-        let why = "until all agents are upgraded, a restore of everything also brings back revoked \
-                   tokens and users: add --with-access to accept that, or use --keys-only";
-        Err(CommandRejected::Restore(why.to_owned()))
+        let is_own = cluster == state.identity().cluster;
+        let when = if is_own && !state.supports(Feature::RestoreKeepsAccess) {
+            "until all agents are upgraded"
+        } else if !is_own && state.identity().restored != 0 {
+            // It may have the tokens of this very backup from the earlier restore.
+            "with the backup of another cluster, and after an earlier restore"
+        } else {
+            return Ok(());
+        };
+        Err(CommandRejected::Restore(format!(
+            "{when}, a restore of everything also brings back revoked tokens and users: add \
+             --with-access to accept that, or use --keys-only"
+        )))
     }
 }
 
@@ -242,7 +248,7 @@ impl RestoreSession<'_> {
             let mut reader = BackupReader::for_restore(&state);
             reader.push(&bytes)?;
             if let Some(head) = reader.head() {
-                self.options.check_level(&state, head.cluster)?;
+                self.options.check_revocations(&state, head.cluster)?;
             }
             if bytes.is_empty() {
                 return Err(BackupError::Short(0).into());

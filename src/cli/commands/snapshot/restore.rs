@@ -250,6 +250,12 @@ async fn attempt_restore(
         clock::check(changes.server_time_s, date)?;
         // Standard output keeps its one line, which scripts read.
         note!("{}\n", summary::format(changes));
+        // A server of an earlier release would not refuse.
+        if !changes.revived.is_empty() && args.access() == RestoreAccess::Keep {
+            let why = "nothing was restored: this restore cannot keep the cluster's access control, \
+                       and would bring back the rights above. Add --with-access to accept that";
+            return Err(CliError::usage(anyhow!(why)));
+        }
     }
     // Verifying and comparing a large backup takes minutes, in which clients may have written.
     if let Some(kind) = check_cluster(api, args).await? {
@@ -263,9 +269,10 @@ async fn attempt_restore(
     let before = access::fetch(api).await;
     let stale = upload.etcd.is_some() && args.bump_revision.is_none();
     let mut restored = send(api, upload, args.access(), stale).await?;
-    // Earlier releases reject the parameter.
-    if stale && restored.as_ref().is_err_and(|it| it.has_reason(Reason::UnknownParameter)) {
-        restored = send(api, upload, args.access(), false).await?;
+    // Earlier releases reject both parameters, and always import etcd's users.
+    let is_unknown = restored.as_ref().is_err_and(|it| it.has_reason(Reason::UnknownParameter));
+    if is_unknown && upload.etcd.is_some() {
+        restored = send(api, upload, RestoreAccess::Keep, false).await?;
     }
     // The status alone may be a proxy's, which cannot know the outcome.
     if restored.as_ref().is_err_and(|it| it.has_reason(Reason::NothingRestored)) {
