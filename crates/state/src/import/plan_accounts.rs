@@ -58,6 +58,11 @@ impl Merge<'_> {
         names.filter(|name| !self.is_protected(name)).cloned().collect()
     }
 
+    /// Any user may then have been imported and deleted since: the record has only the last import.
+    fn is_repeated(&self) -> bool {
+        !self.last.users.is_empty() || !self.last.roles.is_empty()
+    }
+
     fn is_protected(&self, name: &str) -> bool {
         name == ROOT && self.activates_users()
     }
@@ -71,7 +76,7 @@ impl Merge<'_> {
             plan.summary.count(Table::Roles, name.as_bytes(), action);
             if action != Action::Match {
                 plan.rows.push(Change::Account(UserChange::Role(name.clone(), Some(role.clone()))));
-                if self.last.roles.contains(name) {
+                if self.is_repeated() {
                     plan.revived.push(format!("role {}", printable(name.as_bytes())));
                 }
             }
@@ -106,7 +111,7 @@ impl Merge<'_> {
             if action != Action::Match {
                 plan.rows.push(put_user(name, user));
                 plan.rows.push(Change::Password(name.clone(), hash.cloned()));
-                if self.last.users.contains(name) {
+                if self.is_repeated() {
                     plan.revived.push(format!("user {}", printable(name.as_bytes())));
                 }
             }
