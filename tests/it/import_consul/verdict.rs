@@ -107,6 +107,27 @@ fn an_auth_method_exists_only_while_its_logins_gain_nothing() {
 
 #[test]
 #[ignore = "needs Consul"]
+fn no_import_brings_back_a_deleted_way_to_log_in() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let key =
+        run_ok(&setup.server, "openssl ecparam -genkey -name prime256v1 | openssl pkey -pubout");
+    let config = json!({ "JWTValidationPubKeys": [key] });
+    put(consul, "/v1/acl/auth-method", json!({ "Name": "ci", "Type": "jwt", "Config": config }));
+    let fields = json!({ "AuthMethod": "ci", "BindType": "role", "BindName": "deploy" });
+    let rule = put(consul, "/v1/acl/binding-rule", fields);
+    import(&setup, &[]).unwrap();
+    let rule = format!("/v1/acl/binding-rule/{}", rule["ID"].as_str().unwrap());
+    for path in [&*rule, "/v1/acl/auth-method/ci"] {
+        assert_eq!(remora.delete(path).unwrap().status, 200);
+        assert_has(&import(&setup, &["--force"]).unwrap_err(), &["revoked in Remora"]);
+        assert_eq!(remora.get(path).unwrap().status, 404);
+    }
+}
+
+#[test]
+#[ignore = "needs Consul"]
 fn a_token_that_loses_a_right_is_copied_and_reported() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

@@ -101,16 +101,18 @@ impl Origins {
         self.versions.get(&name(item)) == Some(&version(item))
     }
 
-    /// Returns whether Consul's item is a token that may have been revoked in Remora. One that a
-    /// restore has removed looks the same, and must not be revived on a guess.
+    /// Returns whether Consul's item is a token, or a way to get one, that may have been revoked in
+    /// Remora. One that a restore has removed looks the same, and must not be revived on a guess.
     pub(super) fn is_revoked(&self, item: &Item, in_remora: &Present<'_>) -> bool {
-        item.kind == Kind::Token
+        matches!(item.kind, Kind::Token | Kind::Method | Kind::Rule)
             && in_remora.find(item).is_none()
             && self.versions.contains_key(&name(item))
     }
 
     pub(super) fn is_logged_out(&self, item: &Item, in_remora: &Present<'_>) -> bool {
-        !item.text("AuthMethod").is_empty() && self.is_revoked(item, in_remora)
+        item.kind == Kind::Token
+            && !item.text("AuthMethod").is_empty()
+            && self.is_revoked(item, in_remora)
     }
 
     pub(super) fn set_pending(&mut self, item: &Item) {
