@@ -26,7 +26,8 @@ impl RevocationWatch {
         Some(self.wait(leaf.clone().into_owned(), others, UnixTime::now()))
     }
 
-    /// Verifies as of the time of the handshake, so that only a change of the files can fail it.
+    /// Only a change of the files may fail the certificate. So it may be valid at the handshake,
+    /// although it has expired since, or now, although its CA's renewed certificate is younger.
     async fn wait(
         mut self,
         leaf: CertificateDer<'static>,
@@ -35,7 +36,8 @@ impl RevocationWatch {
     ) {
         while self.0.changed().await.is_ok() {
             let Some(verifier) = self.0.borrow_and_update().clone() else { continue };
-            if verifier.verify_client_cert(&leaf, &others, accepted).is_err() {
+            let fails_at = |time| verifier.verify_client_cert(&leaf, &others, time).is_err();
+            if fails_at(accepted) && fails_at(UnixTime::now()) {
                 return;
             }
         }
