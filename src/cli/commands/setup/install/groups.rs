@@ -66,17 +66,25 @@ pub(super) fn check(config: &HostConfig) -> Result<()> {
 }
 
 fn check_new_group(group: &str, destinations: &[PathBuf]) -> Result<()> {
-    let number = group.parse::<u32>().ok();
-    if system::succeeds("getent", ["group", "--", group]) {
+    let is_known = system::succeeds("getent", ["group", "--", group]);
+    let Ok(number) = group.parse::<u32>() else {
         ensure!(
-            number.is_some(),
+            !is_known,
             "nothing was installed, because the agent cannot resolve the group {group}, which is \
              not in {GROUPS}: pass its number to --group"
         );
+        // A new group with the app's name would stop its package, or a unit with `DynamicUser=`.
+        bail!(
+            "nothing was installed, because this host has no group {group}: correct --group, or \
+             install the app first. If its unit has DynamicUser=, create a group with another \
+             name, and put that into SupplementaryGroups="
+        );
+    };
+    if is_known {
         return Ok(());
     }
     // A new group has no members, so a mistyped one would lock a running app out of its file.
-    let changes_group = |file: &Path| file.metadata().is_ok_and(|old| Some(old.gid()) != number);
+    let changes_group = |file: &Path| file.metadata().is_ok_and(|old| old.gid() != number);
     if let Some(file) = destinations.iter().find(|file| changes_group(file)) {
         bail!(
             "nothing was installed, because this host has no group {group}, and the app would lose \
@@ -105,17 +113,11 @@ pub(super) fn arrange(config: &HostConfig, installed: &HostConfig) -> Result<()>
     Ok(())
 }
 
-/// Returns the name of the new group.
-fn create(group: &str) -> Result<String> {
-    if group.parse::<u32>().is_ok() {
-        // The number may be that of a container's group, or of one in a directory service.
-        let name = format!("{USER}-{group}");
-        system::run("groupadd", ["--non-unique", "--gid", group, "--", name.as_str()])?;
-        return Ok(name);
-    }
-    system::run("groupadd", ["--system", "--", group])?;
-    note!("created the group {group}. Add the app's user to it: usermod -aG {group} USER");
-    Ok(group.to_owned())
+/// Gives a name to the number of a container's group, or of one in a directory service, and returns it.
+fn create(number: &str) -> Result<String> {
+    let name = format!("{USER}-{number}");
+    system::run("groupadd", ["--non-unique", "--gid", number, "--", name.as_str()])?;
+    Ok(name)
 }
 
 fn join(name: &str) -> Result<()> {
