@@ -85,6 +85,13 @@ impl Cluster {
     }
 
     async fn exclude_name(&self, text: &str) -> Result<(), AdminError> {
+        // Whoever passes a host's name means its agent, which would keep all its rights.
+        if let Some((label, _)) = text.split_once('.')
+            && self.snapshot().member_named(label).is_some()
+        {
+            let why = format!("no agent is called {text}, but one is called {label}");
+            return Err(AdminError::Refused(why));
+        }
         let is_id = text.parse::<u64>().is_ok();
         let is_supported = self.snapshot().supports(Feature::ExcludeName);
         let name = NodeName::new(text).ok().filter(|_| is_supported && !is_id);

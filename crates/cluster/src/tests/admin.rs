@@ -141,6 +141,8 @@ async fn an_edge_refers_operators_to_a_server_and_can_be_removed() {
     let known = id(&edge);
     assert_eq!(servers[0].cluster.revoke("E1").await, Ok(Some(known)));
     assert!(servers[0].cluster.snapshot().member(known).is_none());
+    let by_host = servers[0].cluster.revoke("s1.example").await;
+    assert!(matches!(by_host, Err(AdminError::Refused(_))), "{by_host:?}");
     let nobody = servers[0].cluster.revoke("99").await;
     assert_eq!(nobody, Err(AdminError::NoAgent("99".to_owned())));
     let alone =
