@@ -143,6 +143,7 @@ def loses_traffic(fault, scene):
         calls = scene.observe_calls(WINDOW)
         scene.observe_calls(1)
         require(len(calls) > WINDOW * WORKERS, f"the caller has made only {len(calls)} calls")
+        require(scene.count_instances("ok") == 2, "the upstream does not report the sick instance")
         # One may be a trial.
         stuck = [call for call in calls if call.ended is None or call.error]
         require(len(stuck) <= 1, f"the sick instance still gets calls: {stuck}")

@@ -73,21 +73,16 @@ fn an_app_is_withdrawn_first_and_keeps_its_upstreams_until_it_exits() {
 
 #[test]
 fn only_the_app_gets_those_variables_of_systemd_that_are_valid_for_it() {
-    let dir = tempfile::tempdir().unwrap();
     let list = "env | grep -E '^(LISTEN_|NOTIFY_|WATCHDOG_|FDSTORE)' | sort | xargs";
     let server = Agent::start(AgentSpec::server("server"));
-    let (own, join) = (Loopback::new(), server.spec.loopback.0);
     let script = format!(
-        "cd {dir}; export NOTIFY_SOCKET=@none WATCHDOG_PID=$$ WATCHDOG_USEC=9 FDSTORE=1 \
-         LISTEN_FDNAMES=a LISTEN_PIDFDID=7
-         exec {program} run --node job --join {join}:8300 --bind {ip}:8300 --http {ip}:8500 \
-         --dns {ip}:8600 --before \"echo step; {list}\" -- sh -c \"{list}\"",
-        dir = dir.path().display(),
-        program = paths::program(),
-        ip = own.0,
+        "export NOTIFY_SOCKET=@none WATCHDOG_PID=$$ WATCHDOG_USEC=9 FDSTORE=1 LISTEN_FDNAMES=a \
+         LISTEN_PIDFDID=7
+         exec remora run -c remora.yaml --before \"echo step; {list}\" -- sh -c \"{list}\""
     );
-    let output = run("sh", &["-c", &script]).unwrap();
-    assert_eq!(output, "step\n\nNOTIFY_SOCKET=@none WATCHDOG_USEC=9\n");
+    let mut job = RunDir::new(&server, "").spawn(&["sh", "-c", &script]);
+    assert_eq!(job.code(), Some(0), "{}", job.read("log"));
+    assert_eq!(job.read("out"), "step\n\nNOTIFY_SOCKET=@none WATCHDOG_USEC=9\n");
 }
 
 #[test]

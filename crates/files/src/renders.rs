@@ -95,6 +95,11 @@ impl Renders {
         self.files.lock().values().for_each(|render| render.repair.notify_one());
     }
 
+    /// Renders all files without their `wait`.
+    pub fn render_now(&self) {
+        self.files.lock().values().for_each(|render| render.wanted.notify_one());
+    }
+
     /// Returns everything that the files have read.
     pub fn topics(&self) -> BTreeSet<Topic> {
         self.files

@@ -62,7 +62,7 @@ mod service_limit;
 mod sessions;
 mod slots;
 mod take_over;
-mod taken_address;
+pub(crate) mod taken_address;
 mod txn_consul;
 mod txn_etcd;
 mod user_events;

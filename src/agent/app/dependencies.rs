@@ -23,7 +23,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The most that a start waits in [`list_own`], during which its instances get traffic. It takes
-/// longer only if a template has a `wait` or `min_interval`, whose change then meets a running app.
+/// longer only if a reload is slow, or waits for its `min_interval`.
 pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits until the agent is ready, and all dependencies are available. An error names the missing

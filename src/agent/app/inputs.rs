@@ -133,11 +133,15 @@ impl InputSource {
     /// Waits until each file has all writes that this agent has now, or has failed.
     pub(super) async fn caught_up(&self) {
         let wanted = self.cluster.template_position();
-        loop {
+        let is_caught_up = || {
             let files = self.renders.progress(self.cluster.template_position(), false);
-            if files.iter().all(|file| file.live.includes(wanted) || file.failure.is_some()) {
-                return;
-            }
+            files.iter().all(|file| file.live.includes(wanted) || file.failure.is_some())
+        };
+        if !is_caught_up() {
+            // A template's `wait` protects a running app, and there is none yet.
+            self.renders.render_now();
+        }
+        while !is_caught_up() {
             sleep(PROGRESS_POLL).await;
         }
     }

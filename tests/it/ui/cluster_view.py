@@ -85,6 +85,7 @@ def large_map(browser, address):
 
     def row(at, caller, callee):
         figures = {"rate": 1000 - at, "requests": 60_000, "errors": 0, "error_ratio": 0, "p50_ms": 1, "p99_ms": 9}
+        figures["connections"] = 8
         failing = {"level": "critical", "errors": 30_000, "error_ratio": 0.5} if at < 4 else {"level": "passing"}
         return {"caller": caller, "caller_services": [caller], "callee": callee, "hosts": 1} | figures | failing
 

@@ -157,7 +157,7 @@ impl<'a> Downstream<'a> {
         let can_resume =
             is_known && !request.anew && matches!(replica.feed().after(applied, 0), Fetch::Tail(_));
         let with_view = receiver.filter(|it| !extent::gets_all(&state, *it, &request, can_resume));
-        let is_starting = receiver.filter(|_| extent::gets_catalog_first(&state, &request));
+        let is_starting = receiver.filter(|it| extent::gets_catalog_first(&state, *it, &request));
         // The stream lasts long, and must not keep this state in memory.
         drop(state);
         // Only now, because a first heartbeat makes the receiver drop its other candidates.

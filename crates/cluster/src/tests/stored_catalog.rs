@@ -31,6 +31,8 @@ async fn the_last_catalog_serves_lookups_until_the_edge_has_synced() {
         register(&server, "cache").await;
         let edge = Agent::start(config).await;
         until("it has no source", || edge.status_board().contains("cannot replicate")).await;
+        assert!(!finds(&edge, "db"), "lookups first wait for the sync");
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         let is_last = matches!(edge.cluster.catalog_age(), Some(CatalogAge::Last(_)));
         assert_eq!((finds(&edge, "db"), is_last), (!is_damaged, !is_damaged));
         // Nobody is authorized by the file, and it is no evidence of a sync.

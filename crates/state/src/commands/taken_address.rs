@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use remora_model::{Feature, Folded, Health};
+use remora_model::{Feature, Folded, Health, Source};
 
 use super::catalog::report;
 use super::change_set::ChangeSet;
@@ -14,7 +14,7 @@ use crate::State;
 use crate::catalog::agent_health::{PRESENCE_CHECK, STOPPED_CHECK};
 use crate::rows::CheckRow;
 
-const MARK: &str = " (another host may have its address)";
+pub(crate) const MARK: &str = " (another host may have its address)";
 /// The rows at one address that are examined. Thousands of nodes may share that of a gateway.
 const MAX_ROWS: usize = 64;
 
@@ -24,7 +24,7 @@ impl State {
     pub fn is_only_agent_gone(&self, check: &CheckRow) -> bool {
         self.supports(Feature::TakenAddress)
             && [PRESENCE_CHECK, STOPPED_CHECK].contains(&&*check.def.id)
-            && check.source == remora_model::Source::System
+            && check.source == Source::System
             && !check.output.ends_with(MARK)
     }
 
@@ -75,7 +75,7 @@ fn mark(change_set: &mut ChangeSet<'_>, node: &Folded) {
     }
     let checks = [PRESENCE_CHECK, STOPPED_CHECK].into_iter().filter_map(|id| state.check(node, id));
     let unmarked =
-        checks.filter(|row| row.status == Health::Critical && !row.output.ends_with(MARK));
+        checks.filter(|row| row.status == Health::Critical && state.is_only_agent_gone(row));
     let unmarked: Vec<_> = unmarked.cloned().collect();
     for row in unmarked {
         report(change_set, node, &row.def.id, Health::Critical, &format!("{}{MARK}", row.output));

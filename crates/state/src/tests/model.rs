@@ -13,6 +13,7 @@ use remora_model::{
 
 use super::members::member;
 use super::table::Table;
+use crate::commands::taken_address::MARK;
 use crate::{
     ABSENT, Admission, AutopilotRow, CatalogOp, CheckKey, Command, CommandRejected, EventDef,
     InstanceKey, Key, KvCommand, LEVEL, Lock, NodeDef, Outcome, PRESENCE_CHECK, Put, QueryDef,
@@ -422,10 +423,41 @@ impl Model {
                 Some(_) => {}
             }
         }
+        if old.as_ref().is_none_or(|old| old.address != def.address) {
+            for (other, _) in self.nodes.all() {
+                if other != name && self.has_address(&other, &def.address) {
+                    self.mark_taken(&other);
+                }
+            }
+        }
         if old.as_ref() != Some(&def) {
             self.nodes.put(self.index + 1, &name, def);
         }
         Ok(())
+    }
+
+    fn addresses_of_instances(&self, node: &Folded) -> Vec<String> {
+        let own = self.instances.all().into_iter().filter(|(key, _)| key.node == *node);
+        own.map(|(_, found)| found.value.0.address.to_string()).collect()
+    }
+
+    /// Returns whether the node, or one of its instances, has this IP address.
+    fn has_address(&self, node: &Folded, address: &str) -> bool {
+        let mut own = self.addresses_of_instances(node);
+        own.extend(self.nodes.get(node).map(|found| found.value.address.to_string()));
+        let ip = address.parse::<std::net::IpAddr>();
+        ip.is_ok() && own.iter().any(|own| own.parse() == ip)
+    }
+
+    fn mark_taken(&mut self, node: &Folded) {
+        if let Some(check) =
+            self.checks.get(&CheckKey::new(node, PRESENCE_CHECK)).map(|it| it.value)
+            && (check.status, check.source) == (Health::Critical, Source::System)
+            && !check.output.ends_with(MARK)
+            && !self.addresses_of_instances(node).is_empty()
+        {
+            self.report(node, PRESENCE_CHECK, check.status, &format!("{}{MARK}", check.output));
+        }
     }
 
     fn put_check(&mut self, node: &Folded, check: Check) {
@@ -486,6 +518,10 @@ impl Model {
             });
             let (def, source, output) = (old.0, old.1, ABSENT.to_owned());
             self.put_check(&node, Check { def, status: Health::Critical, output, source });
+            let mut live = self.nodes.all().into_iter().filter(|(other, _)| !self.is_failed(other));
+            if live.any(|(_, other)| self.has_address(&node, &other.value.address)) {
+                self.mark_taken(&node);
+            }
         }
         Ok(Outcome::Done)
     }
