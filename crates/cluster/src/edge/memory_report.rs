@@ -1,9 +1,5 @@
 //! Reports what an edge or a relay leaves out because its memory is too small.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
-
 use remora_lifecycle::{Level, StatusBoard};
 use remora_model::NodeId;
 use remora_model::limits::WARNING_PERCENT;
@@ -11,37 +7,26 @@ use remora_state::{Extent, State};
 use remora_text::units::human_bytes;
 
 use crate::peer::status::CATALOG_MEMORY;
-use crate::replication::apply_stream::StreamApplier;
+use crate::replication::apply_stream::RequestOptions;
 
 const ADVICE: &str =
     "Give the agent more memory, or limit it with policies to the services it uses.";
-
-/// A starting edge gets the catalog first. Unless its keys begin to arrive within this time, they
-/// do not fit.
-const KEYS_DELAY: Duration = Duration::from_secs(5);
 
 pub struct MemoryReport {
     status_board: StatusBoard,
     /// The extent that was logged last.
     logged: Option<Extent>,
-    first_sync: Option<Instant>,
 }
 
 impl MemoryReport {
     pub fn new(status_board: StatusBoard) -> MemoryReport {
-        MemoryReport { status_board, logged: None, first_sync: None }
+        MemoryReport { status_board, logged: None }
     }
 
-    pub fn update(&mut self, applier: &StreamApplier, me: NodeId) {
-        let (state, options) = (applier.state(), &applier.options);
+    pub fn update(&mut self, state: &State, me: NodeId, options: &RequestOptions) {
         let wanted = if state.may_hold_all(me) { options.max_extent } else { Extent::Catalog };
         let extent = state.extent();
-        let is_new = self.first_sync.get_or_insert_with(Instant::now).elapsed() < KEYS_DELAY;
-        let awaits_keys = extent == Extent::Catalog
-            && self.logged.is_none()
-            && (is_new || applier.is_receiving_snapshot());
-        let before =
-            if awaits_keys { extent } else { self.logged.replace(extent).unwrap_or(wanted) };
+        let before = self.logged.replace(extent).unwrap_or(wanted);
         let problem = describe(state, options.max_state);
         match (extent, &problem) {
             _ if extent == before => {}

@@ -350,6 +350,6 @@ impl ReplicationReceiver {
         for subject in [subject::SOURCE, OTHER_CLUSTER, OUT_OF_MEMORY] {
             board.clear(subject);
         }
-        self.memory_report.update(&self.applier, self.sources.me.id());
+        self.memory_report.update(state, self.sources.me.id(), &self.applier.options);
     }
 }

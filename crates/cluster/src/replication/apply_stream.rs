@@ -221,10 +221,6 @@ impl StreamApplier {
         self.options.anew
     }
 
-    pub fn is_receiving_snapshot(&self) -> bool {
-        self.arriving.is_some()
-    }
-
     /// Returns the size in bytes of what the stream has replicated. The keys of a view are
     /// excluded, because they are fetched separately and have their own limit.
     fn size(&self) -> u64 {

@@ -157,20 +157,14 @@ impl<'a> Downstream<'a> {
         let can_resume =
             is_known && !request.anew && matches!(replica.feed().after(applied, 0), Fetch::Tail(_));
         let with_view = receiver.filter(|it| !extent::gets_all(&state, *it, &request, can_resume));
-        let is_starting = receiver.filter(|it| extent::gets_catalog_first(&state, *it, &request));
         // The stream lasts long, and must not keep this state in memory.
         drop(state);
         // Only now, because a first heartbeat makes the receiver drop its other candidates.
         self.send_heartbeat().await?;
-        if let Some(receiver) = with_view {
-            return ViewSender::new(self, receiver, request).run().await;
+        match with_view {
+            Some(receiver) => ViewSender::new(self, receiver, request).run().await,
+            None => ReplicationSender::new(self, receiver, lineage).run(applied, request).await,
         }
-        let Some(starting) = is_starting else {
-            return ReplicationSender::new(self, receiver, lineage).run(applied, request).await;
-        };
-        let (downstream, position) = ViewSender::new(self, starting, request).run_briefly().await?;
-        let request = ReplicationRequest { anew: true, ..request };
-        ReplicationSender::new(downstream, receiver, lineage).run(position, request).await
     }
 
     /// Returns why this agent rejects the receiver now, or `None` if it accepts it.

@@ -4,34 +4,11 @@
 //! outgrows its memory ends the stream, and the next one has a smaller extent.
 
 use remora_lifecycle::memory;
+use remora_model::NodeId;
 use remora_model::limits::WARNING_PERCENT;
-use remora_model::{Applied, NodeId};
 use remora_state::{Extent, State};
 
 use super::messages::ReplicationRequest;
-
-/// Fewer bytes of keys delay a start less than a second snapshot would.
-const FEW_KEYS: u64 = 1 << 20;
-/// An edge below this feature level would report that the keys do not fit into its memory.
-const CATALOG_FIRST_LEVEL: u32 = 9;
-
-/// Returns whether a receiver that gets the whole state gets the catalog first, because it has just
-/// started, and its lookups and registrations would wait for the keys. A relay does not: its edges
-/// would drop their keys meanwhile.
-pub(super) fn gets_catalog_first(
-    state: &State,
-    receiver: NodeId,
-    request: &ReplicationRequest,
-) -> bool {
-    let catalog = state.usage().without_keys();
-    let keys = state.usage().shared().saturating_sub(catalog);
-    request.applied == Applied::default()
-        // A source may not know yet of an edge that has just joined.
-        && state.member(receiver).is_none_or(|member| member.level >= CATALOG_FIRST_LEVEL)
-        && request.extents.is_some()
-        && !request.relay
-        && keys > catalog.max(FEW_KEYS)
-}
 
 /// Returns whether the receiver gets every change, and not a view. `can_resume`: it needs no snapshot
 /// for that.

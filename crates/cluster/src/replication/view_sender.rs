@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::OptionFuture;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -35,10 +34,6 @@ const CHECKSUM_PAUSE: u32 = 19;
 const LARGEST_CHANGES: usize = limits::PEER_FRAME / 2;
 /// How long this agent may take to reach a position that a receiver asks for.
 const CATCH_UP: Duration = Duration::from_secs(1);
-
-/// How long a starting edge follows the catalog before it gets the keys. Their snapshot holds back
-/// all changes, and the edge must see those of its own registrations to become ready.
-const HEAD_START: Duration = Duration::from_secs(2);
 
 /// Bounds the work for whole views, which many receivers need at the same moment.
 pub(super) struct ViewLimiter {
@@ -82,18 +77,8 @@ impl<'a> ViewSender<'a> {
     pub async fn run(mut self) -> io::Result<()> {
         loop {
             let watch = self.send_snapshot().await?;
-            self.send_changes(&watch, None).await?;
+            self.send_changes(&watch).await?;
         }
-    }
-
-    /// Replicates the catalog for [`HEAD_START`]. Returns the stream, and the receiver's position.
-    pub async fn run_briefly(mut self) -> io::Result<(Downstream<'a>, Applied)> {
-        if let Some(extents) = &mut self.request.extents {
-            extents.max = Extent::Catalog;
-        }
-        let watch = self.send_snapshot().await?;
-        self.send_changes(&watch, Some(Instant::now() + HEAD_START)).await?;
-        Ok((self.downstream, self.position))
     }
 
     /// Sends the whole view, and returns the subscription to its later changes.
@@ -135,13 +120,12 @@ impl<'a> ViewSender<'a> {
         self.downstream.wait_for(choice).await?
     }
 
-    /// Sends changes, heartbeats and checksums. Returns once the receiver needs a snapshot, or at `end`.
-    async fn send_changes(&mut self, watch: &ViewWatch, end: Option<Instant>) -> io::Result<()> {
+    /// Sends changes, heartbeats and checksums. Returns once the receiver needs a snapshot.
+    async fn send_changes(&mut self, watch: &ViewWatch) -> io::Result<()> {
         let mut next_turn = pin!(checksum_permit(self.downstream.source));
         loop {
             let (mut is_due, mut turn) = (false, None);
             tokio::select! {
-                Some(()) = OptionFuture::from(end.map(sleep_until)) => return Ok(()),
                 () = watch.woken() => {}
                 _ = self.downstream.heartbeat_timer.tick() => is_due = true,
                 own = &mut next_turn => turn = Some(own),
@@ -154,7 +138,7 @@ impl<'a> ViewSender<'a> {
             };
             frames.extend(heartbeat.map(|frame| frame.encode()));
             // A relay keeps the shortest interval: the edges behind it add their own to its age.
-            if is_due && watch.view.role == Role::Edge && end.is_none() {
+            if is_due && watch.view.role == Role::Edge {
                 frames.extend(self.downstream.adapt_interval().map(|frame| frame.encode()));
             }
             self.position = state.applied();

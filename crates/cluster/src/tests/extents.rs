@@ -83,25 +83,6 @@ async fn an_edge_holds_the_keys_in_use_whatever_its_relay_holds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_starting_edge_gets_the_catalog_before_many_keys_but_not_before_few() {
-    for (keys, is_catalog_first) in [(1, false), (8, true)] {
-        let world = World::new();
-        let server = world.servers(1).await.remove(0);
-        for number in 0..keys {
-            server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
-        }
-        register(&server, "db").await;
-        let edge = start(world.edge("e1", &[server.addr()]), Extent::All).await;
-        assert!(lists(&edge, "db"));
-        assert_eq!(edge.has("large/0"), !is_catalog_first, "{keys}");
-        register_own(&edge, "web").await;
-        until("all keys arrive", || edge.cluster.snapshot().holds_all_keys()).await;
-        server.put("later", "1").await;
-        until("changes arrive", || edge.has("later") && lists(&edge, "web")).await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn an_edge_stays_with_a_relay_that_lacks_the_keys() {
     let world = World::new();
     let server = world.servers(1).await.remove(0);
