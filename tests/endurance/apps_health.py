@@ -148,9 +148,9 @@ def loses_traffic(fault, scene):
         stuck = [call for call in calls if call.ended is None or call.error]
         require(len(stuck) <= 1, f"the sick instance still gets calls: {stuck}")
         if fault is not deadlocked and scene.protocol == "http":
-            # The agent has evidence beside the calls, so it retries those that waited.
+            # The agent retries the calls that waited, except the first at a frozen instance.
             earlier = scene.calls[: scene.calls.index(calls[0])]
-            wait_until("no earlier call waits", lambda: all(call.ended for call in earlier))
+            wait_until("the earlier calls end", lambda: sum(call.ended is None for call in earlier) <= 1)
             require_no_error(earlier)
     scene.wait_answered_by_all()
 

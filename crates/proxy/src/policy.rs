@@ -235,6 +235,8 @@ pub(crate) enum Standing {
     Healthy,
     /// One of its checks fails.
     Failing,
+    /// A check has no result yet, as after the return of its agent.
+    Unchecked,
     /// Its checks have only timed out.
     TimedOut,
     /// Its agent is unreachable, which says nothing about the instance.
@@ -258,6 +260,7 @@ impl Standing {
             Standing::Left => Some(config.timeouts.drain),
             _ if config.close_on_failed_check => Some(Duration::ZERO),
             Standing::Failing
+            | Standing::Unchecked
             | Standing::TimedOut
             | Standing::AgentLost
             | Standing::AgentStopped => is_guess.then_some(config.timeouts.drain),

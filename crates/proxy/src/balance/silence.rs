@@ -3,7 +3,7 @@
 //! No duration alone tells a hung instance from a long poll, so silence counts only by comparison:
 //!
 //! * **With the service's past.** Several calls in a row must be unanswered, for longer than the
-//!   service's recent answers make plausible. Or else the instance's health check is silent.
+//!   service's recent answers make plausible. One is enough if the instance's check is silent too.
 //! * **With the peers.** One of them must answer. If all are silent alike, the cause is load, and to
 //!   move it would only make that worse.
 //!
@@ -59,12 +59,15 @@ fn age(now: Duration, time: &AtomicU64) -> Duration {
 }
 
 impl Silence {
-    pub fn record_call(&self, now: Duration) {
-        match self.unanswered.fetch_add(1, Relaxed) {
+    /// Returns whether an earlier call is unanswered, so that this one is not the cause of a silence.
+    pub fn record_call(&self, now: Duration) -> bool {
+        let earlier = self.unanswered.fetch_add(1, Relaxed);
+        match earlier {
             0 => self.first_sent.store(nanos(now), Relaxed),
             1 => self.second_sent.store(nanos(now), Relaxed),
             _ => {}
         }
+        earlier > 0
     }
 
     /// Takes back a call that the endpoint could not have answered yet.
@@ -110,15 +113,14 @@ impl Silence {
         has_changed
     }
 
-    /// Returns whether the endpoint may get a call: it is not suspect, or a trial is due. A silent
-    /// check needs no trial, because it reports the endpoint's return.
+    /// Returns whether the endpoint may get a call: it is not suspect, or a trial is due.
     pub fn accepts(&self, now: Duration) -> bool {
         if !self.is_suspect() {
             return true;
         }
         let is_open = self.is_trial_open.load(Relaxed);
         let interval = if is_open { OPEN_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
-        !self.is_check_silent() && age(now, &self.tried_at) >= interval
+        age(now, &self.tried_at) >= interval
     }
 
     /// Records that the endpoint was picked. Returns true if that is a trial, which has to be ended.
@@ -137,6 +139,11 @@ impl Silence {
 
     pub fn has_answered_within(&self, time: Duration, now: Duration) -> bool {
         self.answered_at.load(Relaxed) != 0 && age(now, &self.answered_at) < time
+    }
+
+    /// Returns whether the endpoint has answered while a call has waited elsewhere, and in far less time.
+    pub fn has_overtaken(&self, wait: Duration, now: Duration) -> bool {
+        self.has_answered_within(wait, now) && self.slowness(now) < wait / 2
     }
 
     /// Returns the latency that a silence stands for while it is too short to be judged. Without it, a
@@ -164,11 +171,14 @@ impl Silence {
             .then_some(silence)
     }
 
+    /// Returns for how long the oldest unanswered call has waited.
+    fn wait(&self, now: Duration) -> Duration {
+        if self.unanswered.load(Relaxed) > 0 { age(now, &self.first_sent) } else { Duration::ZERO }
+    }
+
     /// Returns how long the endpoint has taken for its last answer, or is taking for the next one.
     fn slowness(&self, now: Duration) -> Duration {
-        let is_waiting = self.unanswered.load(Relaxed) > 0;
-        let wait = if is_waiting { age(now, &self.first_sent) } else { Duration::ZERO };
-        wait.max(Duration::from_nanos(self.answer_time.load(Relaxed)))
+        self.wait(now).max(Duration::from_nanos(self.answer_time.load(Relaxed)))
     }
 }
 
@@ -209,7 +219,8 @@ pub fn judge(
             quickest < time / 2 && share_slower_than(time / 2).powf(calls) < MAX_CHANCE
         };
         // An app whose health endpoint alone is slow keeps its calls.
-        silence.is_check_silent() && !silence.has_answered_within(MIN_SILENCE, now)
+        let wait = silence.wait(now);
+        silence.is_check_silent() && wait >= MIN_SILENCE && quickest < wait / 2
             || silence.of_calls(now).is_some_and(is_unusual)
     };
     let (mut silent, others): (Vec<_>, Vec<_>) =
@@ -238,7 +249,7 @@ mod tests {
     fn endpoint(word: &str) -> Silence {
         let silence = Silence::default();
         silence.record_success(ago(20_000), Duration::from_millis(5));
-        let send = |count, millis| (0..count).for_each(|_| silence.record_call(ago(millis)));
+        let send = |count, millis| (0..count).for_each(|_| _ = silence.record_call(ago(millis)));
         match word.trim_end_matches('?') {
             "idle" => {}
             "quick" | "ejected" => silence.record_success(ago(1), Duration::from_millis(5)),
@@ -261,8 +272,7 @@ mod tests {
             ("hung quick quick", 0.001, "S.."),
             ("hung idle", 0.001, "S."),
             ("hung quick", 0.05, "S."),
-            ("idle? idle idle", 1.0, "S.."),
-            ("one? late late", 1.0, "S.."),
+            ("one? idle idle", 1.0, "S.."),
             ("hung hung quick", 0.001, "Ss."),
             ("hung hung quick quick", 0.001, "SS.."),
             ("hung ejected quick", 0.001, "S.."),
@@ -281,6 +291,9 @@ mod tests {
             ("two quick quick", 0.001, "..."),
             ("paused quick quick", 0.001, "..."),
             ("quick? quick quick", 0.001, "..."),
+            ("idle? quick quick", 0.001, "..."),
+            ("one? late late", 1.0, "..."),
+            ("hung? hung hung", 0.001, "..."),
         ] {
             let endpoints: Vec<_> = words.split(' ').map(|word| (word, endpoint(word))).collect();
             let peers = endpoints
@@ -297,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_gets_one_trial_at_a_time_and_none_while_its_check_is_silent() {
+    fn a_suspect_gets_one_trial_at_a_time() {
         let (silence, after) = (endpoint("hung"), |seconds| NOW + Duration::from_secs(seconds));
         assert!(silence.accepts(NOW) && !silence.begin_trial(NOW));
         assert!(silence.set_suspect(true, NOW) && !silence.set_suspect(true, after(5)));
@@ -306,8 +319,18 @@ mod tests {
         assert!(!silence.accepts(after(69)) && silence.accepts(after(70)));
         silence.end_trial();
         assert!(!silence.accepts(after(19)) && silence.accepts(after(20)));
-        silence.set_check_silent(true);
-        assert!(!silence.accepts(after(1000)));
+    }
+
+    #[test]
+    fn only_a_recent_and_quick_answer_overtakes_a_waiting_call() {
+        for (word, expected) in [("quick", true), ("idle", false), ("late", false), ("hung", false)]
+        {
+            assert_eq!(
+                endpoint(word).has_overtaken(Duration::from_secs(3), NOW),
+                expected,
+                "{word}"
+            );
+        }
     }
 
     #[test]

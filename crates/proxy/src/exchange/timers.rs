@@ -76,7 +76,9 @@ impl Exchange<'_> {
             Event::Upload => attempt.holds_upload_until = None,
             Event::Watch => {
                 if attempt.phase < Phase::Body {
-                    attempt.host_check = (!is_http2).then(|| attempt.begun + HOST_INTERVAL);
+                    // A new connection may only wait in the full accept queue of a busy app.
+                    let is_pooled = attempt.is_reused && !is_http2;
+                    attempt.host_check = is_pooled.then(|| attempt.begun + HOST_INTERVAL);
                     // The instance owes no answer to a request that it has not got in full.
                     if !attempt.is_uploaded() && attempt.upload.waits_for_sender {
                         attempt.picked.target.load.silence.withdraw_call();
@@ -97,13 +99,17 @@ impl Exchange<'_> {
     /// Returns a future that completes when the attempt has to end, or should be retried.
     fn watch_instance(&self, attempt: &Attempt) -> BoxFuture<'static, Fault> {
         let (upstream, target) = (self.upstream.clone(), attempt.picked.target.clone());
-        let may_retry = self.request.repeatable == Repeatable::Safe && attempt.phase < Phase::Body;
-        let begun = attempt.begun;
+        // The first unanswered request may itself block an app with one thread, and then the next.
+        let may_retry = self.request.repeatable == Repeatable::Safe
+            && !self.request.key.is_session
+            && attempt.picked.is_behind_another
+            && attempt.phase < Phase::Body;
+        let (begun, sent) = (attempt.begun, attempt.picked.at);
         Box::pin(async move {
             tokio::select! {
                 biased;
                 fault = upstream.closing(&target, begun) => fault,
-                () = upstream.until_hopeless(&target), if may_retry => Fault::Silent,
+                () = upstream.until_hopeless(&target, sent), if may_retry => Fault::Silent,
             }
         })
     }

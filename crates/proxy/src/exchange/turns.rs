@@ -13,7 +13,7 @@ use crate::upstream::endpoint::EndpointTarget;
 
 /// An instance whose first bytes come later does not greet, but rejects an idle client.
 const PROMPT_GREETING: Duration = Duration::from_secs(1);
-/// A client that closes sooner after its last turn began has sent a goodbye, or half-closes.
+/// A client that closes sooner after its last bytes has sent a goodbye, or half-closes.
 const PROMPT_CLOSE: Duration = Duration::from_millis(250);
 
 /// Times are on the upstream's clock.
@@ -24,6 +24,8 @@ pub(super) struct Turns<'t> {
     unused_since: Option<Duration>,
     /// Since when the instance owes an answer.
     waiting_since: Option<Duration>,
+    /// When the client has sent its last bytes, or else has connected.
+    client_spoke_at: Duration,
     client: ClientState,
 }
 
@@ -38,7 +40,14 @@ enum ClientState {
 impl<'t> Turns<'t> {
     pub(super) fn new(upstream: &'t Upstream, target: &'t EndpointTarget, now: Duration) -> Self {
         let (unused_since, client) = (Some(now), ClientState::Open);
-        let mut turns = Turns { upstream, target, unused_since, waiting_since: None, client };
+        let mut turns = Turns {
+            upstream,
+            target,
+            unused_since,
+            waiting_since: None,
+            client_spoke_at: now,
+            client,
+        };
         if upstream.comparison.instances_greet.load(Ordering::Relaxed) {
             turns.begin_call(now);
         }
@@ -56,6 +65,7 @@ impl<'t> Turns<'t> {
         if self.unused_since.take().is_some() {
             self.upstream.comparison.instances_greet.store(false, Ordering::Relaxed);
         }
+        self.client_spoke_at = now;
         self.begin_call(now);
     }
 
@@ -89,7 +99,7 @@ impl<'t> Turns<'t> {
     /// Returns true if the client may have given up, which the instance has yet to show.
     pub(super) fn client_closed(&mut self, now: impl FnOnce() -> Duration) -> bool {
         if self.client == ClientState::Open {
-            let waited = self.waiting_since.map(|since| now().saturating_sub(since));
+            let waited = self.waiting_since.map(|_| now().saturating_sub(self.client_spoke_at));
             let waited = waited.filter(|waited| *waited >= PROMPT_CLOSE);
             self.client = waited.map_or(ClientState::Closed, ClientState::MayHaveGivenUp);
         }

@@ -115,13 +115,16 @@ impl Search<'_, '_> {
     }
 
     /// Sends the head of the request to an instance. Returns none if that cannot be connected to.
-    async fn begin(&mut self, picked: PickedInstance) -> Result<Option<Box<Attempt>>, NoResponse> {
+    async fn begin(
+        &mut self,
+        mut picked: PickedInstance,
+    ) -> Result<Option<Box<Attempt>>, NoResponse> {
         let Exchange { upstream, request, .. } = *self.exchange;
         let target = &picked.target;
         let private_pool =
             self.is_private.then(|| self.caller.private_pools.pool(upstream, target));
         let route = Route { upstream, target, client: &self.caller.addr };
-        target.load.silence.record_call(picked.at);
+        picked.is_behind_another = target.load.silence.record_call(picked.at);
         match self.open(route, private_pool.as_deref().unwrap_or(&target.pool)).await? {
             Ok(instance) => {
                 // If the instance supports only HTTP/2, it says so within a round trip.

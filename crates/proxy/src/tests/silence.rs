@@ -17,20 +17,36 @@ async fn wait_for_suspects(harness: &Harness, count: usize) {
     eventually(&format!("there are {count} suspects"), async || suspects() == count).await;
 }
 
+/// Returns a scene in which two requests wait at `one`, which has become suspect.
+async fn with_silent_instance(
+    config: UpstreamConfig,
+    pair: (Wire, Wire),
+    request: &str,
+) -> (Scene, [(Client, Call); 2]) {
+    let mut scene = Scene::new(config, pair, WITH_SPARE).await;
+    let waiting = [scene.send(request).await, scene.send(request).await];
+    scene.harness.register("two", "127.0.0.1", scene.apps[1].addr.port(), 1).await;
+    report_slow(&scene.harness, "one", true).await;
+    wait_for_suspects(&scene.harness, 1).await;
+    (scene, waiting)
+}
+
 #[tokio::test]
-async fn only_a_safe_request_leaves_an_instance_whose_check_is_silent() {
-    for pair in PAIRS {
-        for (request, expected) in [("GET /", "two"), ("DELETE /", "one"), ("POST /", "one")] {
-            let mut scene = Scene::new(http_config(), pair, WITH_SPARE).await;
-            let (mut client, mut call) = scene.send(request).await;
-            scene.harness.register("two", "127.0.0.1", scene.apps[1].addr.port(), 1).await;
-            report_slow(&scene.harness, "one", true).await;
-            wait_for_suspects(&scene.harness, 1).await;
+async fn only_a_safe_request_behind_another_leaves_a_silent_instance() {
+    for pair in [(Http1, Http1), (Http2, Http2)] {
+        for (request, expected) in [("GET /", "two"), ("DELETE /", "one")] {
+            let (mut scene, [first, (mut client, mut call)]) =
+                with_silent_instance(http_config(), pair, request).await;
+            let mut other = scene.connect().await;
+            assert_eq!(scene.exchange(&mut other, "POST /", "200").await.0.instance, "two");
             skip_ticks(3).await;
             if expected == "two" {
                 call = scene.next_call().await;
             }
             assert_eq!(call.respond("200", "").await.instance, expected, "{pair:?}: {request}");
+            assert_eq!(client.response().await.line, "200", "{pair:?}: {request}");
+            let (mut client, call) = first;
+            call.respond("200", "").await;
             assert_eq!(client.response().await.line, "200", "{pair:?}: {request}");
             assert!(!scene.has_repeated().await, "{pair:?}: {request}");
         }
@@ -38,16 +54,27 @@ async fn only_a_safe_request_leaves_an_instance_whose_check_is_silent() {
 }
 
 #[tokio::test]
-async fn a_silent_check_stops_new_calls_until_it_responds_or_all_are_silent() {
-    let mut scene = Scene::new(http_config(), (Http1, Http1), EQUAL).await;
-    report_slow(&scene.harness, "one", true).await;
+async fn no_request_is_retried_until_a_peer_has_answered() {
+    let (mut scene, waiting) = with_silent_instance(http_config(), (Http1, Http1), "GET /").await;
+    skip_ticks(10).await;
+    for (mut client, call) in waiting {
+        call.respond("200", "").await;
+        assert_eq!(client.response().await.line, "200");
+    }
+    assert!(!scene.has_repeated().await);
+    // Its check is still slow, but it answers.
+    wait_for_suspects(&scene.harness, 0).await;
+}
+
+#[tokio::test]
+async fn a_session_keeps_a_suspect_whose_check_responds() {
+    let mut scene = Scene::new(sticky_config(), (Http1, Http1), EQUAL).await;
+    let (mut client, request) = (scene.connect().await, "GET /\nx-user: ada");
+    let own = scene.exchange(&mut client, request, "200").await.0.instance;
+    for _ in 0..30 {
+        scene.exchange(&mut client, request, "200").await;
+    }
+    let _slow = [scene.send(request).await, scene.send(request).await, scene.send(request).await];
     wait_for_suspects(&scene.harness, 1).await;
-    let mut client = scene.connect().await;
-    for _ in 0..4 {
-        assert_eq!(scene.exchange(&mut client, "POST /", "200").await.0.instance, "two");
-    }
-    for (id, is_slow, suspects) in [("two", true, 0), ("two", false, 1), ("one", false, 0)] {
-        report_slow(&scene.harness, id, is_slow).await;
-        wait_for_suspects(&scene.harness, suspects).await;
-    }
+    assert_eq!(scene.exchange(&mut client, request, "200").await.0.instance, own);
 }

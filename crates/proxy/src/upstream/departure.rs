@@ -182,9 +182,11 @@ pub(crate) fn standing(
         Standing::AgentLost
     } else if Eligibility::of(&view, catalog) == Some(Eligibility::TimedOut) {
         Standing::TimedOut
-    } else if view.health() == Health::Critical {
-        Standing::Failing
-    } else {
+    } else if view.health() != Health::Critical {
         Standing::Healthy
+    } else if failing().all(|check| check.output.is_empty()) {
+        Standing::Unchecked
+    } else {
+        Standing::Failing
     }
 }

@@ -30,7 +30,11 @@ impl Eligibility {
         } else if failing().all(|check| is_timed_out(check)) {
             Some(Eligibility::TimedOut)
         } else {
-            failing().all(|check| state.is_only_agent_gone(check)).then_some(Eligibility::AgentLost)
+            // The cluster notices only that a node's address is taken, not a container's.
+            let address = &view.instance.def.address;
+            let is_at_node = address.is_empty() || *address == view.node.def.address;
+            let is_alive = is_at_node && failing().all(|check| state.is_only_agent_gone(check));
+            is_alive.then_some(Eligibility::AgentLost)
         }
     }
 }

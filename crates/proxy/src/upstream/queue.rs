@@ -50,6 +50,8 @@ pub(crate) struct PickedInstance {
     pub target: Arc<EndpointTarget>,
     /// The time of the pick, on the upstream's clock.
     pub at: Duration,
+    /// The instance had not answered an earlier call when it got this request.
+    pub is_behind_another: bool,
     /// The instance is suspect, and this call is its trial.
     is_trial: bool,
     in_flight: Option<InFlight>,
@@ -192,6 +194,7 @@ impl Upstream {
         Some(Ok(Some(PickedInstance {
             target: target.clone(),
             at: now,
+            is_behind_another: false,
             is_trial: target.load.silence.begin_trial(now),
             in_flight: Some(InFlight::new(target.load.clone())),
             limited: self.is_limited().then(|| self.clone()),
@@ -212,12 +215,15 @@ impl Upstream {
         // An ejected or suspect instance is better than none, but not better than a busy one.
         for allows_ejected in [false, true] {
             let is_usable = |WeightedTarget { target, .. }: &WeightedTarget| {
+                // A session's own slow calls must not move it, and its neighbors, to another instance.
+                let silence = &target.load.silence;
+                let keeps_session = is_sticky && !silence.is_check_silent();
                 // A request serves as one trial at most, or trials would use up its retries.
                 let is_working = if choice.tried.is_empty() {
                     target.health.accepts(now, repeatable == Repeatable::Safe)
-                        && target.load.silence.accepts(now)
+                        && (keeps_session || silence.accepts(now))
                 } else {
-                    !target.health.is_out(now) && !target.load.silence.is_suspect()
+                    !target.health.is_out(now) && (keeps_session || !silence.is_suspect())
                 };
                 choice.is_untried(target) && (is_working || allows_ejected)
             };

@@ -17,9 +17,8 @@ use crate::policy::Outcome;
 
 /// A review visits every instance, so the picks of this period share one.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a request waits beside a silent check before it is retried. If load has silenced the check,
-/// those of the peers follow within this time.
-const CONFIRMATION: Duration = Duration::from_secs(2);
+/// How often a request that waits beside a silent check looks for a better instance.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A peer that has answered within this time shows that the network of this host works.
 const RECENT_ANSWER: Duration = Duration::from_secs(5);
 pub(crate) const REASON: &str = "it is silent while its peers answer";
@@ -118,16 +117,21 @@ impl Upstream {
         }
     }
 
-    /// Returns once a request that waits for this instance is better off at another one: its check is
-    /// silent, and it gets no new calls.
-    pub(crate) async fn until_hopeless(&self, target: &EndpointTarget) {
+    /// Returns once a request that has waited for this instance since `sent` is better off at another
+    /// one: its check is silent, it gets no new calls, and a peer answers far more quickly. Without
+    /// the last, retries would add to an overload that has silenced every check.
+    pub(crate) async fn until_hopeless(&self, target: &EndpointTarget, sent: Duration) {
         let silence = &target.load.silence;
         loop {
             target.until_check_silent().await;
-            sleep(CONFIRMATION).await;
-            // If all workers of the caller wait here, no pick does this.
-            self.review_suspects(self.now());
-            if silence.is_check_silent() && (silence.is_suspect() || target.has_departed()) {
+            sleep(RETRY_INTERVAL).await;
+            let now = self.now();
+            self.review_suspects(now);
+            let wait = now.saturating_sub(sent);
+            if silence.is_check_silent()
+                && (silence.is_suspect() || target.has_departed())
+                && self.targets().iter().any(|peer| peer.load.silence.has_overtaken(wait, now))
+            {
                 return;
             }
         }

@@ -38,10 +38,9 @@ impl State {
         let is_taken = |ip: IpAddr| {
             self.nodes_at(ip).take(MAX_ROWS).any(|other| is_other(Folded::of(&other.def.name)))
         };
-        let own = self.instances_on_node(node).take(MAX_ROWS).map(|row| &row.def.address);
         // Kubernetes gives a pod's address to the next pod, which may have no agent.
         row.def.agent.is_some_and(|agent| self.has_joined_by_login(agent))
-            || own.chain([&row.def.address]).filter_map(|text| text.parse().ok()).any(is_taken)
+            || row.def.address.parse().is_ok_and(is_taken)
     }
 }
 
@@ -60,9 +59,7 @@ pub(super) fn review_address(change_set: &mut ChangeSet<'_>, node: &Folded, addr
         return;
     };
     let nodes = state.nodes_at(ip).take(MAX_ROWS).map(|row| Folded::of(&row.def.name));
-    let owners = state.instances_at(ip).take(MAX_ROWS).map(|row| row.node.clone());
-    let lost: Vec<Folded> =
-        nodes.chain(owners).filter(|other| other != node && state.is_lost(other)).collect();
+    let lost: Vec<Folded> = nodes.filter(|other| other != node && state.is_lost(other)).collect();
     for other in &lost {
         mark(change_set, other);
     }

@@ -436,17 +436,9 @@ impl Model {
         Ok(())
     }
 
-    fn addresses_of_instances(&self, node: &Folded) -> Vec<String> {
-        let own = self.instances.all().into_iter().filter(|(key, _)| key.node == *node);
-        own.map(|(_, found)| found.value.0.address.to_string()).collect()
-    }
-
-    /// Returns whether the node, or one of its instances, has this IP address.
     fn has_address(&self, node: &Folded, address: &str) -> bool {
-        let mut own = self.addresses_of_instances(node);
-        own.extend(self.nodes.get(node).map(|found| found.value.address.to_string()));
         let ip = address.parse::<std::net::IpAddr>();
-        ip.is_ok() && own.iter().any(|own| own.parse() == ip)
+        ip.is_ok() && self.nodes.get(node).is_some_and(|own| own.value.address.parse() == ip)
     }
 
     fn mark_taken(&mut self, node: &Folded) {
@@ -454,7 +446,7 @@ impl Model {
             self.checks.get(&CheckKey::new(node, PRESENCE_CHECK)).map(|it| it.value)
             && (check.status, check.source) == (Health::Critical, Source::System)
             && !check.output.ends_with(MARK)
-            && !self.addresses_of_instances(node).is_empty()
+            && self.instances.all().iter().any(|(key, _)| key.node == *node)
         {
             self.report(node, PRESENCE_CHECK, check.status, &format!("{}{MARK}", check.output));
         }
