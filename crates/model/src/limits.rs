@@ -150,7 +150,7 @@ pub const HTTP_HEADERS: usize = 64 * 1024;
 /// an etcd client is one stream, and etcd has no limit.
 pub const HTTP2_STREAMS: u32 = 16 * 1024;
 /// Flow-control window of a client's connection to the APIs. h2 derives from it how many small frames
-/// may be unread: more than fit into the window of one stream.
+/// may be unread: about 33,000.
 pub const HTTP2_API_WINDOW: u32 = 16 * 1024 * 1024;
 /// Flow-control window of a request that an edge forwards. The windows of all [`HTTP2_STREAMS`] fit
 /// into that of their connection, so stalled clients cannot use it up.

@@ -64,6 +64,7 @@ pub fn documented() -> Vec<Limit> {
         AGENT_RESTART_GRACE "Downtime of an agent after a clean stop"
         CONNECTIONS "Connections per listener"
         HTTP2_STREAMS "Concurrent requests per HTTP/2 connection"
+        HTTP2_API_WINDOW "Unread request data per HTTP/2 connection"
         HTTP_HEADERS "Request line and headers"
         HTTP_BODY "Request body, unless another limit applies"
         JSON_OBJECTS "Objects in a JSON body"

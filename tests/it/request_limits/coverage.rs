@@ -30,7 +30,7 @@ const WITHOUT_CASE: [(&str, &str); 9] = [
     (
         "refuses nothing: the size of a cache, a queue or a buffer",
         "PROBES_IN_FLIGHT MONITOR_LINES EVENTS DNS_ALIASES RESPONSE_SMALL RESPONSE_RATE \
-         RESPONSE_TINY PAST_RANGES FORWARDED_UNANSWERED PROBES_PER_SERVICE",
+         RESPONSE_TINY PAST_RANGES FORWARDED_UNANSWERED PROBES_PER_SERVICE HTTP2_API_WINDOW",
     ),
     (
         "limits what many requests have stored",
