@@ -99,7 +99,13 @@ pub fn trimmed(whole: &Answer, ours: &Answer, most: usize) -> Answer {
         missing
     };
     let (answers, additional) = (split(ANSWER), split(ADDITIONAL));
-    let had_room = |missing: &[String]| missing.iter().any(|record| bytes(record) <= room);
+    // A truncated answer has no SRV record without the addresses of its target.
+    let with_addresses = |record: &String| {
+        let target = record.rsplit(' ').next().filter(|_| record.contains(" IN SRV "));
+        let is_address = |it: &&String| it.split(' ').next() == target && it.contains(" IN A");
+        bytes(record) + additional.iter().filter(is_address).map(|it| bytes(it)).sum::<usize>()
+    };
+    let had_room = |missing: &[String]| missing.iter().any(|record| with_addresses(record) <= room);
     if had_room(&answers) || answers.is_empty() && had_room(&additional) {
         return answer;
     }

@@ -27,8 +27,9 @@ const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact")
 const EFFECTIVE: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 /// The header that reports a cache hit or miss.
 const CACHE: HeaderName = HeaderName::from_static("x-cache");
-/// The number of keys that the JSON omits because they are not UTF-8.
+/// The agent has accepted the change, and the cluster does not have it yet.
 const PENDING: HeaderName = HeaderName::from_static("x-remora-pending");
+/// The number of keys that the JSON omits because they are not UTF-8.
 const OMITTED: HeaderName = HeaderName::from_static("x-remora-omitted");
 
 /// The freshness of a response.
