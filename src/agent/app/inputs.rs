@@ -62,7 +62,8 @@ impl InputSource {
             return;
         }
         self.renders.record_app_files(inputs.writes, self.cluster.template_position());
-        if spec.env.is_empty() {
+        // A signal changes no environment.
+        if spec.env.is_empty() || spec.on_change != OnChange::Restart {
             return;
         }
         let (cluster, prefixes, names) = (self.cluster.clone(), spec.env.clone(), spec.env_names);

@@ -1,7 +1,7 @@
 //! `remora reload`: makes the agent reload its config file.
 
 use remora_client::Definitions;
-use remora_lifecycle::subject::CONFIG;
+use remora_lifecycle::subject::{CONFIG, PENDING};
 use remora_text::printable;
 use remora_text::units::count;
 
@@ -35,6 +35,10 @@ pub(super) async fn run(args: &Args) -> Result {
     // The agent's problems include the config keys that need a restart.
     if let Some(entry) = status.board.iter().flatten().find(|entry| entry.subject == CONFIG) {
         report = format!("{report}, except for {}", printable(&entry.text));
+    }
+    // The config is applied all the same, so a unit's `ExecReload` must not fail.
+    if status.board.iter().flatten().any(|entry| entry.subject == PENDING) {
+        report += "; changes are pending until the cluster is available";
     }
     output::print(&report)
 }
