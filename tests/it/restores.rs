@@ -353,16 +353,19 @@ fn no_client_undoes_a_revocation_by_restoring_another_clusters_backup_again() {
     const LEAKED: &str = "00000000-0000-4000-8000-00000000000a";
     let start = |name| Agent::start(AgentSpec::server(name).with("acl: { enabled: true }"));
     let (lost, rebuilt) = (start("lost"), start("rebuilt"));
-    let save = format!("remora acl token create --accessor {LEAKED}; remora snapshot save backup");
-    run_ok(&lost, &format!("remora acl bootstrap > management; {}", as_admin(&save)));
-    let backup = std::fs::read(lost.path("backup")).unwrap();
-    let restore = |token: &str, path| {
-        rebuilt.client().with_token(token.trim()).put(path, backup.clone()).unwrap()
+    let bootstrap = |agent: &Agent| {
+        let created = agent.client().put("/v1/acl/bootstrap", "").unwrap().json();
+        created["SecretID"].as_str().unwrap().to_owned()
     };
-    assert_eq!(restore(&run_ok(&rebuilt, "remora acl bootstrap"), "/v1/snapshot").status, 200);
+    let manager = bootstrap(&lost);
+    let save = format!("remora acl token create --accessor {LEAKED}; remora snapshot save backup");
+    run_ok(&lost, &format!("set -e; export REMORA_TOKEN={manager}; {save}"));
+    let backup = std::fs::read(lost.path("backup")).unwrap();
+    let restore =
+        |token: &str, path| rebuilt.client().with_token(token).put(path, &backup).unwrap();
+    assert_eq!(restore(&bootstrap(&rebuilt), "/v1/snapshot").status, 200);
 
-    let manager = run_ok(&lost, "cat management");
-    let admin = rebuilt.client().with_token(manager.trim());
+    let admin = rebuilt.client().with_token(&manager);
     let token = format!("/v1/acl/token/{LEAKED}");
     assert_eq!(admin.delete(&token).unwrap().status, 200);
     for path in ["/v1/snapshot", "/admin/snapshot"] {

@@ -275,7 +275,7 @@ fn rule(resource: &str, name: &str, level: &str) -> String {
     format!("{resource} {} {{ policy = \"{level}\" }}\n", json!(name))
 }
 
-/// Returns whether a template in either syntax names a function that reads keys. A trial rendering
+/// Returns whether a template in either syntax calls a function that reads keys. A trial rendering
 /// would miss those in loops and conditions, and would run the template's plugins on this machine.
 fn calls_key_function(template: &str) -> bool {
     const FUNCTIONS: [&str; 11] = [
@@ -291,12 +291,20 @@ fn calls_key_function(template: &str) -> bool {
         "getv",
         "getvs",
     ];
-    let tags = [("{{", "}}"), ("{%", "%}")].into_iter().flat_map(|(open, close)| {
+    let mut tags = [("{{", "}}"), ("{%", "%}")].into_iter().flat_map(|(open, close)| {
         template.split(open).skip(1).filter_map(move |rest| rest.split(close).next())
     });
-    // A field or a variable of the same name has a prefix.
-    let is_separator = |c: char| !c.is_alphanumeric() && !"_.$".contains(c);
-    tags.flat_map(|tag| tag.split(is_separator)).any(|word| FUNCTIONS.contains(&word))
+    let is_called = |tag: &str, name: &str| {
+        tag.match_indices(name).any(|(at, _)| {
+            let (before, after) = (&tag[..at], &tag[at + name.len()..]);
+            let is_word = |c: char| c.is_alphanumeric() || "_.$".contains(c);
+            // A variable of that name has no argument.
+            let has_argument = after.trim_start().starts_with(['(', '"', '`', '$', '.'])
+                || before.trim_end().ends_with('|');
+            !before.ends_with(is_word) && !after.starts_with(is_word) && has_argument
+        })
+    };
+    tags.any(|tag| FUNCTIONS.iter().any(|name| is_called(tag, name)))
 }
 
 #[cfg(test)]
@@ -380,6 +388,8 @@ mod tests {
             ("{% for i in service('db') %}{{ i.host }}:{{ key('a/pw') }}{% endfor %}", true),
             ("{%- set all = tree('a/') -%}", true),
             (r#"{{ range service "db" }}{{ "a/pw" | keyOrDefault "" }}{{ end }}"#, true),
+            (r#"{{ print "a/" .Name | key }}"#, true),
+            ("{% for key, value in meta | items %}{{ key }}{{ key.upper() }}{% endfor %}", false),
             ("key: {{ service('db') | length }} tree", false),
             ("{{ range $key, $value := .Meta }}{{ pair.key }}{{ cache_key }}", false),
         ] {

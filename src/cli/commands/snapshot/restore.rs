@@ -269,10 +269,11 @@ async fn attempt_restore(
     let before = access::fetch(api).await;
     let stale = upload.etcd.is_some() && args.bump_revision.is_none();
     let mut restored = send(api, upload, args.access(), stale).await?;
-    // Earlier releases reject both parameters, and always import etcd's users.
-    let is_unknown = restored.as_ref().is_err_and(|it| it.has_reason(Reason::UnknownParameter));
-    if is_unknown && upload.etcd.is_some() {
-        restored = send(api, upload, RestoreAccess::Keep, false).await?;
+    // Earlier releases always import etcd's users, and reject that parameter. Some reject both.
+    for stale in [stale, false].into_iter().filter(|_| upload.etcd.is_some()) {
+        if restored.as_ref().is_err_and(|it| it.has_reason(Reason::UnknownParameter)) {
+            restored = send(api, upload, RestoreAccess::Keep, stale).await?;
+        }
     }
     // The status alone may be a proxy's, which cannot know the outcome.
     if restored.as_ref().is_err_and(|it| it.has_reason(Reason::NothingRestored)) {

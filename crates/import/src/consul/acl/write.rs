@@ -51,6 +51,7 @@ pub(in crate::consul) async fn apply(
             // A login by a method that lacks a rule could lack a policy that denies.
             if kind == Kind::Rule && plan.creates_method(item.text("AuthMethod")) {
                 target.api.delete_object(Kind::Method, item.text("AuthMethod")).await?;
+                record_withdrawal(plan, item.text("AuthMethod"), origins);
             }
             rejections.insert((kind, item.id.clone()), rejection.to_string());
         }
@@ -61,6 +62,16 @@ pub(in crate::consul) async fn apply(
     }
     origins.save()?;
     Ok(rejections)
+}
+
+/// Records that the importer itself has deleted an auth method with its rules, which is no revocation.
+fn record_withdrawal(plan: &Plan, method: &str, origins: &mut Origins) {
+    for (item, _) in &plan.writes {
+        let is_method = item.kind == Kind::Method && item.id == method;
+        if is_method || item.kind == Kind::Rule && item.text("AuthMethod") == method {
+            origins.set_withdrawn(item);
+        }
+    }
 }
 
 /// Makes the plan's deletions of one kind, except of what a token or role still links.

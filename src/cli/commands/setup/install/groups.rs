@@ -157,9 +157,11 @@ mod tests {
     fn a_new_group_takes_no_file_from_an_app() {
         let dir = tempfile::tempdir().unwrap();
         let files = [dir.path().join("web.conf")];
-        check_new_group("no-such-group", &files).unwrap();
-        fs::write(&files[0], "").unwrap();
         let error = check_new_group("no-such-group", &files).unwrap_err().to_string();
+        assert!(error.contains("install the app first"), "{error}");
+        check_new_group("987654", &files).unwrap();
+        fs::write(&files[0], "").unwrap();
+        let error = check_new_group("987654", &files).unwrap_err().to_string();
         assert!(error.contains("would lose access") && error.contains("--group"), "{error}");
         check_new_group(&files[0].metadata().unwrap().gid().to_string(), &files).unwrap();
     }
