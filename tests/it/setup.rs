@@ -338,7 +338,7 @@ fn app_lets_no_stranger_read_a_file_with_keys() {
     let with_group = format!("{app} --keys web/ --group www-data");
     let (_, error) = fails(&server, &as_admin(&format!("{with_group} > /dev/null")));
     assert!(error.contains("lets every user of the host read /etc/web/a"), "{error}");
-    assert!(!run_ok(&server, &as_admin("remora acl policy read app-web")).contains("web/"));
+    assert!(!run_ok(&server, &as_admin("remora acl policy read --name app-web")).contains("web/"));
     run_ok(&server, &as_admin(&format!("rm app-web/remora.yaml; {with_group}")));
     let config = run_ok(&server, "cat app-web/remora.yaml");
     assert!(config.contains("group: www-data") && config.contains("0640"), "{config}");
