@@ -53,6 +53,8 @@ deploy app-web $host | grep '^installed; the agent is ready'
 # A second app comes and goes, and a token is replaced by one of another CA.
 echo '{ service: "web:8080/", keys: [web/] }' >web.yaml
 remora app --file web.yaml --file api.yaml
+fails 'install the app first' deploy app-api+web $host
+ssh $host groupadd --system api
 deploy app-api+web $host
 on $host '[ "$(stat -c %G:%a /etc/api/api.conf)" = api:640 ]; runuser -u nobody -g api -- grep large /etc/api/api.conf'
 on $host 'grep large /etc/api/api.conf; await remora lookup api; await remora lookup web'
