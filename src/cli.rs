@@ -32,8 +32,8 @@ use remora_text::errors::error_message;
 use commands::{Command, etcd};
 
 /// The exit code: 0 for success, 1 for a failure, 2 for a usage or config error, 3 for a change that
-/// the cluster does not have yet. `Command` holds any other code, such as that of a child process, or 128 plus the number of an interrupting
-/// signal.
+/// the cluster does not have yet. `Command` holds any other code, such as that of a child process, or
+/// 128 plus the number of an interrupting signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Exit {
     Done,
