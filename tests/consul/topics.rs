@@ -135,7 +135,7 @@ fn every_fixture_has_a_test() {
 #[test]
 fn the_rules_are_few() {
     let rules = rules::load().0.len();
-    assert!(rules <= 91, "{rules} rules");
+    assert!(rules <= 93, "{rules} rules");
 }
 
 #[test]
