@@ -38,7 +38,7 @@ pub struct CheckUpdate {
     pub output: String,
     /// Every failure since the last good result of this probe was a timeout.
     pub only_timeouts: bool,
-    /// The probe is still open after [`SLOW_PROBE`], or none has been prompt since one was.
+    /// The probe is still open after `SLOW_PROBE`, or none has been prompt since one was.
     pub is_slow: bool,
     /// Identifies the start of the probe that sent this update. See [`Runner::is_current`].
     start: u64,
