@@ -58,6 +58,22 @@ impl Replica {
         self.shared.is_catching_up.load(Ordering::SeqCst)
     }
 
+    /// Marks the first state as one that serves lookups, but lacks keys that are still to come.
+    pub fn begin_awaiting_keys(&self) {
+        self.shared.awaits_keys.store(true, Ordering::SeqCst);
+    }
+
+    pub fn end_awaiting_keys(&self) {
+        if self.shared.awaits_keys.swap(false, Ordering::SeqCst) {
+            // Wakes those that wait for the first sync.
+            self.shared.applied.send_modify(|_| {});
+        }
+    }
+
+    pub fn awaits_keys(&self) -> bool {
+        self.shared.awaits_keys.load(Ordering::SeqCst)
+    }
+
     /// Gives DNS and upstreams a catalog of that age, until a state with a catalog is installed.
     pub fn keep_last_catalog(&self, state: State, age: Duration) {
         let state = Arc::new(state.with_wall_clock(WallClock(Some(wall_time))));

@@ -59,6 +59,7 @@ struct Shared {
     /// See [`Replica::follow_access`].
     newer_access: ArcSwapOption<State>,
     is_catching_up: AtomicBool,
+    awaits_keys: AtomicBool,
     changed_rows: AtomicU64,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,

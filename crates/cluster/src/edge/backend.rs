@@ -238,22 +238,41 @@ impl Edge {
 
     /// Like [`Edge::is_open_offline`], but first gives the agent the time for a usual start.
     pub async fn wait_until_open_offline(&self) -> bool {
-        let _ = timeout_at(self.since + FIRST_SYNC_WAIT, self.until_synced()).await;
+        let _ = timeout_at(self.since + FIRST_SYNC_WAIT, self.until_has_state()).await;
         self.is_open_offline()
     }
 
     /// Returns once this agent has received a state, and the changes that its source had by then.
+    /// The keys may still be missing.
+    pub async fn until_has_state(&self) {
+        self.until(Edge::has_state).await;
+    }
+
+    /// Like [`Edge::until_has_state`], but also waits for the keys, if this agent is to hold them.
     pub async fn until_synced(&self) {
+        self.until(Edge::has_whole_state).await;
+    }
+
+    async fn until(&self, condition: fn(&Edge) -> bool) {
         let mut applied = self.replica.applied();
-        while !self.has_state() && applied.changed().await.is_ok() {}
+        while !condition(self) && applied.changed().await.is_ok() {}
     }
 
     fn has_state(&self) -> bool {
         self.replica.snapshot().is_bootstrapped() && !self.replica.is_catching_up()
     }
 
+    fn has_whole_state(&self) -> bool {
+        self.has_state() && !self.replica.awaits_keys()
+    }
+
+    /// Returns whether this agent has started with the catalog, and its keys are still to come.
+    pub fn has_catalog_first(&self) -> bool {
+        self.has_state() && self.replica.awaits_keys()
+    }
+
     pub fn is_synced(&self) -> bool {
-        self.has_state() && self.outdated().is_none()
+        self.has_whole_state() && self.outdated().is_none()
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {

@@ -106,7 +106,7 @@ impl CatalogFile {
             Ok(Ok(Some(Stored { state, age, was_open }))) => {
                 edge.was_open.store(was_open && !self.expects_acls, Ordering::Relaxed);
                 edge.selector.remember_members(Some(&state));
-                let _ = timeout_at(sync_deadline, edge.until_synced()).await;
+                let _ = timeout_at(sync_deadline, edge.until_has_state()).await;
                 if !edge.replica.lookup_snapshot().has_catalog() {
                     tracing::debug!(?age, "serving the stored catalog until this agent has synced");
                     edge.replica.keep_last_catalog(state, age + SYNC_WAIT);

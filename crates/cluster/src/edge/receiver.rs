@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use remora_lifecycle::{Gate, Level, Repeats, TaskContext, rng, subject};
 use remora_rpc::StreamReceiver;
@@ -29,6 +29,11 @@ use crate::replication::source_selection::Fitness;
 const JITTER: Duration = Duration::from_millis(150);
 /// Retry interval of an agent that does not support the cluster's feature level.
 const OUTDATED: Duration = Duration::from_secs(60);
+
+/// How long a starting edge that has the catalog tries to register its node before it fetches the
+/// keys. Their snapshot holds back all changes, and the edge must see its claim to its name. After a
+/// crash, that claim first waits for the TTL of the former process.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(5);
 
 const MISSED_RESTORE: &str = "it lacks the last restore that this agent has followed. If all \
                               servers were rolled back on purpose, see `remora recover --help`";
@@ -159,15 +164,21 @@ impl ReplicationReceiver {
         }
         self.record_status(&mut session, status);
         let mut better_source = pin!(review.until_better_source());
+        let gates = self.context.readiness_gates.clone();
+        // The timeout begins at the first poll, when the catalog has arrived.
+        let mut keys_due =
+            pin!(async { timeout(REGISTRATION_WAIT, gates.wait(Gate::Registered)).await });
         let ended = loop {
             if self.applier.state().applied().index >= begun_at {
                 replica.end_catch_up();
             }
+            let has_catalog_first = self.applier.has_catalog_first();
             tokio::select! {
                 step = self.step(&mut session, keys) => if let Err(error) = step {
                     break Err(error);
                 },
                 better = &mut better_source => break Ok(better),
+                _ = &mut keys_due, if has_catalog_first => break Err(StreamError::KeysDue.into()),
             }
         };
         // An older state is better than none.
@@ -215,6 +226,9 @@ impl ReplicationReceiver {
         let Session { source, has_synced, stream, .. } = session;
         drop(stream);
         let selector = &self.sources.selector;
+        if matches!(error, SourceError::Stream(StreamError::KeysDue)) {
+            return tracing::debug!("{error}");
+        }
         if !has_synced {
             selector.record_useless_stream(source.addr);
         }
@@ -339,6 +353,9 @@ impl ReplicationReceiver {
         if !state.is_bootstrapped() {
             let text = format!("waiting for the first snapshot from {addr}");
             return board.set(subject::SOURCE, Level::Warning, text);
+        }
+        if self.applier.replica().awaits_keys() {
+            return board.set(subject::SOURCE, Level::Warning, format!("waiting for the keys from {addr}"));
         }
         if state.applied().index < session.begun_at || self.applier.awaits_snapshot() {
             return;

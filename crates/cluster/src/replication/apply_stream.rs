@@ -12,6 +12,9 @@
 //! part that the agent's policies and memory allow (`View`, then `ViewChanges`). Both kinds of
 //! snapshot announce their length, and arrive in `Chunk` frames.
 //!
+//! If there are many keys, an edge's first stream is a view too (`CatalogFirst`). The edge registers
+//! its node from that view, and then opens the stream of the whole state. Only that counts as its sync.
+//!
 //! # Invariants
 //!
 //! * The state never goes back, neither within its lineage nor to the history before a restore.
@@ -67,6 +70,9 @@ pub enum StreamError {
     /// [`Extent`]).
     #[error("the data has outgrown this agent's memory")]
     Outgrown,
+    /// The stream had only the catalog, and has served its purpose.
+    #[error("this agent has the catalog, and fetches the keys now")]
+    KeysDue,
     #[error("the source jumped from entry {from} to {to}")]
     Gap { from: u64, to: u64 },
     #[error("the source is at entry {0}, behind this agent")]
@@ -145,6 +151,8 @@ impl RequestOptions {
             history: history.map_or(state.identity().history_mark(), |history| history.mark),
             max_state: Some(self.max_state),
             extents: Some(Extents { max: self.max_extent, held: state.extent() }),
+            // The edges of a relay would drop their keys while it has none.
+            is_starting: !state.is_bootstrapped() && !self.relay,
         }
     }
 
@@ -171,6 +179,8 @@ pub struct StreamApplier {
     comparison: ChecksumComparison,
     /// How long the source may send nothing before the stream counts as failed.
     silence: Duration,
+    /// The source of this stream has sent `CatalogFirst`.
+    is_catalog_first: bool,
 }
 
 impl StreamApplier {
@@ -181,7 +191,8 @@ impl StreamApplier {
         comparison: ChecksumComparison,
     ) -> StreamApplier {
         let silence = heartbeat_interval::silence(heartbeat_interval::SHORTEST);
-        StreamApplier { writer, options, arriving: None, level, comparison, silence }
+        let is_catalog_first = false;
+        StreamApplier { writer, options, arriving: None, level, comparison, silence, is_catalog_first }
     }
 
     pub fn silence(&self) -> Duration {
@@ -221,6 +232,11 @@ impl StreamApplier {
         self.options.anew
     }
 
+    /// Returns whether this stream has delivered the catalog, and leaves the keys to the next one.
+    pub fn has_catalog_first(&self) -> bool {
+        self.is_catalog_first && self.state().is_bootstrapped()
+    }
+
     /// Returns the size in bytes of what the stream has replicated. The keys of a view are
     /// excluded, because they are fetched separately and have their own limit.
     fn size(&self) -> u64 {
@@ -237,6 +253,7 @@ impl StreamApplier {
     /// Begins a new stream. A partial snapshot of the last one is discarded.
     pub fn begin(&mut self) {
         self.arriving = None;
+        self.is_catalog_first = false;
         self.silence = heartbeat_interval::silence(heartbeat_interval::SHORTEST);
     }
 
@@ -264,6 +281,10 @@ impl StreamApplier {
             ReplicationFrame::Heartbeat(status) => return Ok(Some(status)),
             ReplicationFrame::HeartbeatInterval(interval) => {
                 self.silence = heartbeat_interval::silence(interval);
+            }
+            ReplicationFrame::CatalogFirst => {
+                self.is_catalog_first = true;
+                self.writer.replica().begin_awaiting_keys();
             }
             ReplicationFrame::Declined(why) => return Err(StreamError::from_decline_reason(why)),
             ReplicationFrame::Agreed(checksum) => {
@@ -374,6 +395,9 @@ impl StreamApplier {
             self.writer.replica().freeze_lookups();
         }
         self.writer.install(state);
+        if !self.is_catalog_first {
+            self.writer.replica().end_awaiting_keys();
+        }
         self.comparison.begin();
         self.options.anew = false;
         Ok(())

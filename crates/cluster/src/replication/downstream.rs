@@ -157,10 +157,18 @@ impl<'a> Downstream<'a> {
         let can_resume =
             is_known && !request.anew && matches!(replica.feed().after(applied, 0), Fetch::Tail(_));
         let with_view = receiver.filter(|it| !extent::gets_all(&state, *it, &request, can_resume));
+        // Without a leader the receiver cannot register, which is what it would wait for.
+        let catalog_first = receiver
+            .filter(|_| has_leader)
+            .and_then(|it| Some((it, extent::catalog_first(&state, it, &request)?)));
         // The stream lasts long, and must not keep this state in memory.
         drop(state);
         // Only now, because a first heartbeat makes the receiver drop its other candidates.
         self.send_heartbeat().await?;
+        if let Some((receiver, request)) = catalog_first {
+            self.send(ReplicationFrame::CatalogFirst).await?;
+            return ViewSender::new(self, receiver, request).run().await;
+        }
         match with_view {
             Some(receiver) => ViewSender::new(self, receiver, request).run().await,
             None => ReplicationSender::new(self, receiver, lineage).run(applied, request).await,

@@ -8,7 +8,27 @@ use remora_model::NodeId;
 use remora_model::limits::WARNING_PERCENT;
 use remora_state::{Extent, State};
 
-use super::messages::ReplicationRequest;
+use super::messages::{Extents, ReplicationRequest};
+
+/// Fewer bytes of keys delay a start less than a second stream would.
+const FEW_KEYS: u64 = 1 << 20;
+
+/// Returns the request to serve in place of `request`, if the receiver gets the catalog before the
+/// keys, because its lookups and registrations would otherwise wait for them.
+pub(super) fn catalog_first(
+    state: &State,
+    receiver: NodeId,
+    request: &ReplicationRequest,
+) -> Option<ReplicationRequest> {
+    let extents = request.extents.filter(|_| request.is_starting)?;
+    let with = |extents| ReplicationRequest { extents: Some(extents), ..*request };
+    let catalog = state.usage().without_keys();
+    let keys = state.usage().shared().saturating_sub(catalog);
+    // Keys that only just fit would be withheld from an edge that already holds the catalog.
+    let next = with(Extents { held: Extent::Catalog, ..extents });
+    (keys > catalog.max(FEW_KEYS) && gets_all(state, receiver, &next, false))
+        .then(|| with(Extents { max: Extent::Catalog, ..extents }))
+}
 
 /// Returns whether the receiver gets every change, and not a view. `can_resume`: it needs no snapshot
 /// for that.

@@ -44,6 +44,9 @@ pub struct ReplicationRequest {
     /// `None` from a receiver that needs all that its policies allow.
     #[serde(deserialize_with = "if_sent")]
     pub extents: Option<Extents>,
+    /// The receiver is an edge that has just started, and takes the catalog before the keys.
+    #[serde(deserialize_with = "if_sent")]
+    pub is_starting: bool,
 }
 
 /// What a source needs to know to choose the extent of a receiver.
@@ -139,6 +142,9 @@ pub(super) enum ReplicationFrame {
     ViewChanges(Box<ViewChanges>),
     /// The time between heartbeats from now on. Only edges with views get it.
     HeartbeatInterval(Duration),
+    /// This stream has only the catalog, although the keys fit. The receiver gets them with its next
+    /// stream. Only an edge that is starting gets it.
+    CatalogFirst,
 }
 
 /// Bytes of a snapshot in one frame.
@@ -154,6 +160,7 @@ const AGREED: u8 = 7;
 const VIEW: u8 = 10;
 const VIEW_CHANGES: u8 = 11;
 const HEARTBEAT_INTERVAL: u8 = 12;
+const CATALOG_FIRST: u8 = 13;
 
 /// Returns the header of a frame with the changes of a single entry. It is separate so that all
 /// receivers can be sent the same bytes.
@@ -199,6 +206,7 @@ impl ReplicationFrame {
             ReplicationFrame::HeartbeatInterval(interval) => {
                 put_tagged(&mut out, HEARTBEAT_INTERVAL, interval)
             }
+            ReplicationFrame::CatalogFirst => out.put_u8(CATALOG_FIRST),
         }
         out.freeze()
     }
@@ -233,6 +241,7 @@ impl ReplicationFrame {
             AGREED => read(&bytes).map(ReplicationFrame::Agreed),
             VIEW_CHANGES => read(&bytes).map(ReplicationFrame::ViewChanges),
             HEARTBEAT_INTERVAL => read(&bytes).map(ReplicationFrame::HeartbeatInterval),
+            CATALOG_FIRST => Ok(ReplicationFrame::CatalogFirst),
             _ => Err(BadFrame("a frame of an unknown kind")),
         }
     }

@@ -302,6 +302,7 @@ fn follow(cluster: u128, lineage: u64, applied: Applied) -> ReplicationRequest {
         applied,
         max_state,
         extents,
+        is_starting: applied == Applied::default(),
         ..ReplicationRequest::default()
     }
 }

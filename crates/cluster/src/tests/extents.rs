@@ -83,6 +83,31 @@ async fn an_edge_holds_the_keys_in_use_whatever_its_relay_holds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_starting_edge_serves_lookups_and_registers_before_many_keys_arrive() {
+    for (keys, is_catalog_first) in [(1, false), (8, true)] {
+        let world = World::new();
+        let server = world.servers(1).await.remove(0);
+        for number in 0..keys {
+            server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
+        }
+        register(&server, "db").await;
+        let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+        until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+        assert_eq!(edge.cluster.lookup_snapshot().healthy("db", None).count(), 1);
+        register_own(&edge, "web").await;
+        assert!(edge.cluster.synced_own_node().await.is_ok());
+        assert_eq!(edge.has("large/0"), !is_catalog_first, "{keys}");
+
+        // Watches and templates wait for this, so that none of them sees the state without keys.
+        assert_eq!(edge.cluster.cluster_status().synced, !is_catalog_first, "{keys}");
+        edge.cluster.until_synced().await;
+        assert!(edge.cluster.snapshot().holds_all_keys() && edge.has("large/0"));
+        server.put("later", "1").await;
+        until("changes arrive", || edge.has("later") && lists(&edge, "web")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_edge_stays_with_a_relay_that_lacks_the_keys() {
     let world = World::new();
     let server = world.servers(1).await.remove(0);
