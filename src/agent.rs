@@ -211,8 +211,8 @@ impl Agent {
         if let Some(issuer) = &api_issuer {
             cluster.share_authority(issuer);
         }
-        let (is_routed, board) = (resolved.has_routed_address, core.status_board.clone());
-        let address = published_address::watch(peer.ip(), is_routed, cluster.clone(), board);
+        let is_routed = resolved.has_routed_address;
+        let address = published_address::watch(peer.ip(), is_routed, cluster.clone(), core.clone());
         frontends.spawn_until_shutdown("published address", address);
         let is_sync = resolved.kubernetes_sync.is_some();
         if is_sync {

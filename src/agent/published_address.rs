@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use remora_cluster::Cluster;
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::{Gate, Level, StatusBoard, TaskContext};
 
 const SUBJECT: &str = "address";
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -19,13 +19,24 @@ enum Problem {
 }
 
 /// `is_routed`: the address was derived from a route. One that the user chose may differ on purpose.
-pub(super) async fn watch(address: IpAddr, is_routed: bool, cluster: Cluster, board: StatusBoard) {
+pub(super) async fn watch(
+    mut address: IpAddr,
+    is_routed: bool,
+    cluster: Cluster,
+    context: TaskContext,
+) {
     // Behind a NAT, the host never has its published address.
     let mut has_had_it = false;
     let mut reported = None;
     let mut ticks = tokio::time::interval(INTERVAL);
     loop {
         ticks.tick().await;
+        // An edge may have chosen again when it reached its cluster.
+        if context.readiness_gates.is_open(Gate::Registered)
+            && let Some(registered) = registered_address(&cluster).filter(|it| *it != address)
+        {
+            (address, has_had_it) = (registered, false);
+        }
         let Ok(interfaces) = remora_net::interface_addresses() else { continue };
         let has_it = interfaces.iter().any(|(_, ip, _)| *ip == address);
         has_had_it |= has_it;
@@ -37,9 +48,13 @@ pub(super) async fn watch(address: IpAddr, is_routed: bool, cluster: Cluster, bo
             None
         };
         if std::mem::replace(&mut reported, problem) != problem {
-            report(address, problem, &board);
+            report(address, problem, &context.status_board);
         }
     }
+}
+
+fn registered_address(cluster: &Cluster) -> Option<IpAddr> {
+    cluster.own_node_snapshot().node(cluster.name().as_str())?.def.address.parse().ok()
 }
 
 /// Returns the addresses from which this host reaches its source, or else the other servers.

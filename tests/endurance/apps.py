@@ -16,7 +16,7 @@ from functools import partial
 from harness.wait import Failure, require
 
 from . import apps_events as events
-from . import apps_health
+from . import apps_health, apps_start
 from .apps_client import Caller, Registrar, resolve
 from .apps_site import CANARY, Site
 from .cluster import Cluster, Refused, observe, wait_until
@@ -84,7 +84,7 @@ def cells():
         f"apps/{name}/{place}": partial(play, name.partition("/")[0], event, place)
         for name, event in EVENTS.items()
         for place in PLACES
-    } | apps_health.cells()
+    } | apps_health.cells() | apps_start.cells()
 
 
 def play(row, event, place):

@@ -89,6 +89,12 @@ fn only_an_instance_that_is_silent_alone_loses_its_traffic() {
 }
 
 #[test]
+#[ignore = "needs root and nft"]
+fn an_edge_publishes_the_address_of_a_route_that_comes_late() {
+    run_sample("apps/start/late-vpn");
+}
+
+#[test]
 fn every_command_is_classified() {
     run_sample("defaults/commands/classified");
 }

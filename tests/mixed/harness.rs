@@ -104,6 +104,7 @@ impl Agent {
             supervises_app: false,
             recovery: Duration::ZERO,
             lasting_drain: Duration::from_secs(15),
+            address_route: None,
             wan_address: None,
             data_dir: None,
         };

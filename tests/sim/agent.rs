@@ -63,6 +63,7 @@ impl Agent {
             supervises_app: false,
             recovery: Duration::ZERO,
             lasting_drain: Duration::from_secs(15),
+            address_route: None,
             wan_address: None,
             // Registrations would be persisted on the real disk.
             data_dir: None,

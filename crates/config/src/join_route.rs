@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use remora_cluster::{JOIN_COMMAND_PREFIX, run_join_command};
+use remora_net::route_source_for;
 
 /// A start must not wait for a name server that is down, or that is this very agent.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -12,19 +13,19 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the source address of the route to an entry of `join`, or to one of the `known` peers of
 /// the previous run. Host names and then commands are the last resort.
 pub(super) fn source(join: &[String], known: &[SocketAddr], runs_commands: bool) -> Option<IpAddr> {
-    let first = |targets: Vec<SocketAddr>| {
-        let sources = targets.into_iter().filter_map(|it| remora_net::route_source(it.ip()).ok());
-        // Debian resolves a host's own name to loopback.
-        sources.filter(|ip| !ip.is_loopback()).min_by_key(IpAddr::is_ipv6)
-    };
-    first(join.iter().filter_map(|target| target.parse().ok()).collect())
-        .or_else(|| first(known.to_vec()))
-        .or_else(|| first(resolve(join)))
+    route_source_for(&addresses(join))
+        .or_else(|| route_source_for(known))
+        .or_else(|| route_source_for(&resolve(join)))
         .or_else(|| {
             let entries = join.iter().filter(|_| runs_commands);
             let mut commands = entries.filter_map(|entry| entry.strip_prefix(JOIN_COMMAND_PREFIX));
-            commands.find_map(|line| first(resolve(&run_join_command(line))))
+            commands.find_map(|line| route_source_for(&resolve(&run_join_command(line))))
         })
+}
+
+/// Returns the entries of `join` that are IP addresses.
+pub(super) fn addresses(join: &[String]) -> Vec<SocketAddr> {
+    join.iter().filter_map(|target| target.parse().ok()).collect()
 }
 
 /// Returns the addresses of the host names that resolve in time.

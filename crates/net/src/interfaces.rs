@@ -36,6 +36,14 @@ pub fn route_source(destination: IpAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
+/// Returns the address from which this host reaches the first of `peers` that is on another host,
+/// IPv4 first.
+pub fn route_source_for(peers: &[SocketAddr]) -> Option<IpAddr> {
+    let sources = peers.iter().filter_map(|peer| route_source(peer.ip()).ok());
+    // Debian resolves a host's own name to loopback.
+    sources.filter(|ip| !ip.is_loopback()).min_by_key(IpAddr::is_ipv6)
+}
+
 /// Returns the address to bind for reaching `destination`: any address and port of its family.
 pub(crate) fn any_source(destination: IpAddr) -> SocketAddr {
     match destination {

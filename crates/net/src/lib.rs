@@ -24,6 +24,7 @@ mod tests;
 pub use connect::{ConnectError, connect};
 pub use interfaces::{
     RouteError, default_route_ip, interface_addresses, interface_ip, is_own, route_source,
+    route_source_for,
 };
 pub use listen::{
     BindError, UnixBindError, bind_tcp, bind_udp, bind_unix, is_loopback, wildcard_ip,

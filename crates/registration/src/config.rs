@@ -1,7 +1,7 @@
 //! Configuration: the node, and the services of the config file.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use remora_health::{CheckTls, TlsTable};
 use remora_model::{CheckDef, Health, NodeName, ServiceDef, SortedMap, Source};
 use remora_state::{NodeDef, PRESENT, State, presence_check};
 
+use super::address_route::AddressRoute;
 use super::local_state::{Check, Edit, LocalState};
 use super::reload::{Configured, configure};
 use super::{RegistrationError, app_start, validate};
@@ -24,6 +25,9 @@ pub struct Config {
     pub node_id: Option<Uuid>,
     /// The address of this node's instances: an IP address or a host name.
     pub address: String,
+    /// Set if `address` is that of the route to the cluster: the addresses of `cluster.join`. An edge
+    /// looks that route up again once it has reached the cluster.
+    pub address_route: Option<Vec<SocketAddr>>,
     /// The address for other datacenters, if that is another one.
     pub wan_address: Option<IpAddr>,
     pub meta: SortedMap<String>,
@@ -73,6 +77,8 @@ impl Config {
         };
         let mut local = LocalState::new(node, self.peer_port, self.exec_checks);
         (local.node_id, local.supervises_app) = (self.node_id, self.supervises_app);
+        local.address_route =
+            self.address_route.map(|join| AddressRoute { join, wan_address: self.wan_address });
         let presence = Check::new(presence_check(), Source::System);
         local.edit(Edit::PutCheck(presence.with_result(Health::Passing, PRESENT)));
         local.configured = Configured { services: self.services, node_checks: self.checks }.into();
@@ -89,7 +95,7 @@ impl Config {
 }
 
 /// Returns the tagged addresses of a node, under Consul's names.
-fn tagged(lan: &str, wan: Option<IpAddr>) -> SortedMap<Arc<str>> {
+pub(super) fn tagged(lan: &str, wan: Option<IpAddr>) -> SortedMap<Arc<str>> {
     let wan = wan.map_or(lan.to_owned(), |ip| ip.to_string());
     let mut tagged = BTreeMap::new();
     for (side, address) in [("lan", lan), ("wan", &wan)] {

@@ -21,6 +21,7 @@
 //! * The definition of a check is replicated to other agents, so its credentials are encrypted
 //!   before they enter the log (`published_checks`).
 
+mod address_route;
 mod alias_check;
 mod app_start;
 mod approved_checks;

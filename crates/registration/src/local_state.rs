@@ -12,6 +12,7 @@ use remora_model::{
 };
 use remora_state::{CatalogOp, HistoryMark, NodeDef, State};
 
+use super::address_route::AddressRoute;
 use super::alias_check;
 use super::approved_checks::ApprovedChecks;
 use super::former_instances::FormerInstances;
@@ -55,6 +56,8 @@ pub(super) struct UnsentResult {
 pub(super) struct LocalState {
     pub(super) node: NodeDef,
     pub(super) folded: Folded,
+    /// Set until the agent has reached its cluster, if the route to that decides the node's address.
+    pub(super) address_route: Option<AddressRoute>,
     /// The create index of the node's row when it last had everything that apps registered. If the
     /// index differs, the node was removed as a whole, with everything on it.
     pub(super) node_create: Option<Index>,
@@ -109,6 +112,7 @@ impl LocalState {
             former_instances: FormerInstances::default(),
             folded: Folded::new(&node.name),
             node,
+            address_route: None,
             node_create: None,
             history: None,
             changed: RowIds::default(),

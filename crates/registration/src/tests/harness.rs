@@ -34,6 +34,7 @@ pub(super) fn config(services: Vec<(ServiceDef, Vec<CheckDef>)>) -> Config {
         supervises_app: false,
         recovery: Duration::ZERO,
         lasting_drain: Duration::from_secs(15),
+        address_route: None,
         wan_address: None,
         data_dir: None,
     }
