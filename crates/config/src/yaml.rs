@@ -47,6 +47,8 @@ pub fn parse_as<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T> {
 }
 
 fn parse(file: &Path, text: &str, seed: Seed<'_>) -> Result<()> {
+    // YAML allows CR alone as a line end, but the parser takes it for the rest of a comment.
+    let text = &text.replace("\r\n", "\n").replace('\r', "\n");
     let mut track = Track::new();
     let parsed = serde_saphyr::with_deserializer_from_str(text, |yaml| {
         seed.deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
@@ -94,6 +96,23 @@ mod tests {
             T::deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
         });
         parsed.map_err(|error| invalid(file, text, &track.path().to_string(), &error))
+    }
+
+    #[test]
+    fn every_kind_of_line_end_gives_the_same_values() {
+        for end in ["\n", "\r\n", "\r"] {
+            let text = ["# why", "port: 1", "tags: [a]", ""].join(end);
+            let block = parse_as::<Block>(Path::new("a.yaml"), &text).unwrap();
+            assert_eq!((block.port, block.tags), (1, vec!["a".to_owned()]), "{end:?}");
+        }
+    }
+
+    #[test]
+    fn a_comment_with_slashes_is_named() {
+        for text in ["// why\n{\"port\": 1}", "{\n  // why\n  \"port\": 1\n}"] {
+            let error = parse_as::<Block>(Path::new("a.json"), text).unwrap_err().to_string();
+            assert!(error.contains("`//` does not begin a comment"), "{error}");
+        }
     }
 
     /// Compares each value at the top, in a list, behind an alias and in a merged block.

@@ -10,6 +10,9 @@ pub(super) fn explain(error: &Error, text: &str) -> String {
         error.location().and_then(|at| text.lines().nth(usize::try_from(at.line()).ok()? - 1));
     let line = line.unwrap_or_default();
     match error {
+        _ if line.trim_start().starts_with("//") => {
+            "`//` does not begin a comment: write `#`".to_owned()
+        }
         Error::Message { msg, .. } => msg.clone(),
         Error::SerdeUnknownField { field, expected, .. } => unknown(field, expected),
         Error::SerdeMissingField { field, .. } => format!("`{field}` is missing"),
