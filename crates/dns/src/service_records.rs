@@ -183,6 +183,16 @@ impl<'a> Lookup<'a> {
     }
 }
 
+/// Returns whether resolvers accept a name as a target. Go's fails the whole lookup for one that it does
+/// not.
+fn is_host_name(name: &str) -> bool {
+    name.split('.').all(|label| {
+        label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    })
+}
+
 /// The targets of SRV records.
 impl AnswerBuilder<'_> {
     /// Returns the target of an instance without an address of its own:
@@ -190,6 +200,7 @@ impl AnswerBuilder<'_> {
     /// name. If the node's address is a host name, that is the target.
     fn at_node(&mut self, node: &NodeRow) -> (Option<u32>, Option<u32>) {
         match Host::parse(&node.def.address) {
+            Host::Ip(ip) if !is_host_name(&node.def.name) => (self.address(ip), None),
             Host::Ip(ip) => match self.node(node) {
                 Some(host) => (Some(host), None),
                 None => (self.address(ip), None),

@@ -305,12 +305,14 @@ async fn cname_loops_end() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_name_that_dns_cannot_carry_becomes_an_address() {
-    let mut fixture = fixture().await;
-    let long = "n".repeat(64);
-    fixture.node(&long, "10.0.0.9").await;
-    fixture.instance(&long, service("l", "long", 80)).await;
-    let reply = fixture.ask("long.service.consul.", SRV);
-    assert_eq!(reply.answers(), ["long.service.consul. 0 IN SRV 1 1 80 0a000009.addr.dc1.consul."]);
+    for name in [&*"n".repeat(64), "my host", "-x-"] {
+        let mut fixture = fixture().await;
+        fixture.node(name, "10.0.0.9").await;
+        fixture.instance(name, service("l", "odd", 80)).await;
+        let reply = fixture.ask("odd.service.consul.", SRV);
+        let expected = "odd.service.consul. 0 IN SRV 1 1 80 0a000009.addr.dc1.consul.";
+        assert_eq!(reply.answers(), [expected], "{name}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
