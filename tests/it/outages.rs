@@ -62,6 +62,8 @@ fn no_command_reports_a_pending_change_as_done() {
         let (code, error) = fails(&edge, &format!("remora {command} > /dev/null"));
         assert!(code == Some(3) && error.contains("pending"), "{command}: {code:?} {error}");
     }
+    let printed = run_ok(&edge, "remora register --json --name db --port 1; test $? = 3");
+    assert!(printed.contains(r#""db""#), "{printed}");
 }
 
 /// Starts an edge with a data directory, and waits until it has stored its catalog.

@@ -74,14 +74,15 @@ pub(super) async fn run(args: &Args) -> Result {
         }
         bodies.push(body);
     }
+    match &bodies[..] {
+        _ if !args.common.output.json => {}
+        [body] => output::print_json(body)?,
+        bodies => output::print_json(&bodies)?,
+    }
     if !pending.is_empty() {
         return Err(CliError::pending(&format!("the registration of {}", pending.join(", "))));
     }
-    match &bodies[..] {
-        _ if !args.common.output.json => Ok(()),
-        [body] => output::print_json(body),
-        bodies => output::print_json(&bodies),
-    }
+    Ok(())
 }
 
 async fn success_message(api: &Client, definition: &Definition, existing: &Definitions) -> String {

@@ -16,13 +16,24 @@ function catalogWrite(verb, body) {
 }
 
 /**
+ * Sends a write, and returns `outcome` unless only the agent has the change so far.
+ * @param {Write} write
+ * @param {string} outcome
+ */
+async function send({ call }, outcome) {
+  const response = await request(...call);
+  if (!response.headers.has("X-Remora-Pending")) return outcome;
+  return `The change is pending: ${status.node} sends it when it reaches the cluster`;
+}
+
+/**
  * Returns the parts of a dialog that send the write which `describe` returns for its values.
  * @param {(values: any) => Write} describe
  * @param {string} outcome
  */
 const sending = (describe, outcome) => ({
   line: (values) => describe(values).line,
-  run: (values) => request(...describe(values).call).then(() => outcome),
+  run: (values) => send(describe(values), outcome),
 });
 
 /** Returns whether this agent's own API manages the instance. A URL cannot hold the id `.` or `..`. */
@@ -65,8 +76,7 @@ function maintenanceAction(target, checks, effect, disabled) {
         // The catalog API would create a missing node.
         const { total } = await json("GET", `/status/catalog/nodes?${new URLSearchParams({ name: node })}`);
         if (total === 0) throw new Error(`Nothing was done: ${node} has left the catalog.`);
-        await request(...maintenanceWrite(target, true, reason).call);
-        return `${name} is in maintenance`;
+        return send(maintenanceWrite(target, true, reason), `${name} is in maintenance`);
       },
     }), { disabled });
   }
