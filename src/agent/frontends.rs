@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use remora_access::{Resource, Visibility};
+use remora_admin::DrainReach;
 use remora_admin_api::{
     FileProgress, InstanceName, UpstreamCalls, UpstreamInstance, UpstreamTotal,
 };
@@ -121,7 +122,7 @@ impl remora_admin::Frontends for Frontends {
         self.dns.answers.records(service, reader)
     }
 
-    fn drain(&self) -> BoxFuture<'_, Result<Option<bool>, String>> {
+    fn drain(&self) -> BoxFuture<'_, Result<DrainReach, String>> {
         Box::pin(async { self.listing.drain_until_stop().await.map_err(|error| error.to_string()) })
     }
 }

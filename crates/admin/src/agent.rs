@@ -79,9 +79,19 @@ pub trait Frontends: Send + Sync {
     fn has_been_healthy(&self) -> bool;
     /// Returns the SRV records with which DNS answers for a service, as far as `reader` sees them.
     fn dns(&self, service: &str, reader: Visibility) -> Vec<String>;
-    /// Takes this agent's instances out of service until it stops. Returns whether all connected
-    /// agents have confirmed that, or `None` if the cluster does not have the change yet.
-    fn drain(&self) -> BoxFuture<'_, Result<Option<bool>, String>>;
+    /// Takes this agent's instances out of service until it stops.
+    fn drain(&self) -> BoxFuture<'_, Result<DrainReach, String>>;
+}
+
+/// How far a drain has spread.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DrainReach {
+    /// Only this agent has it.
+    Pending,
+    /// The cluster has it, but not every connected agent has confirmed it in time.
+    Committed,
+    /// All connected agents have it.
+    Confirmed,
 }
 
 /// Returns the routes. `/status/dns/` filters its own response.
@@ -171,10 +181,10 @@ async fn render(parts: AdminState, body: RequestBody) -> Result<Json<()>> {
 
 /// Takes this agent's instances out of service before their app stops.
 async fn drain(parts: AdminState, reader: Reader) -> Result<Json<DrainResponse>> {
-    let reached = parts.frontends.drain().await.map_err(ApiError::Failed)?;
-    let Some(confirmed) = reached else {
+    let reach = parts.frontends.drain().await.map_err(ApiError::Failed)?;
+    if reach == DrainReach::Pending {
         return Ok(Json(DrainResponse { pending: true, ..DrainResponse::default() }));
-    };
+    }
     let (mut silent, caller) =
         tokio::join!(parts.cluster.silent(), parts.caller(&reader.credential));
     let state = parts.cluster.snapshot();
@@ -185,7 +195,7 @@ async fn drain(parts: AdminState, reader: Reader) -> Result<Json<DrainResponse>>
     let visible =
         names.filter(|name| rights.as_ref().is_some_and(|it| it.sees(Resource::Node, name)));
     Ok(Json(DrainResponse {
-        confirmed: confirmed && silent.is_empty(),
+        confirmed: reach == DrainReach::Confirmed && silent.is_empty(),
         pending: false,
         unreachable: silent.len(),
         unreachable_nodes: visible.take(limits::SURVEY_NAMES).collect(),

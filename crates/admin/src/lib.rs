@@ -51,7 +51,7 @@ use remora_identity::ApiIssuer;
 use remora_lifecycle::{Shutdown, TaskContext};
 use remora_telemetry::{Format, Metrics, prometheus};
 
-pub use agent::Frontends;
+pub use agent::{DrainReach, Frontends};
 pub use credentials::TokenParam;
 pub use probes::closed_reason;
 pub use problem_reports::SYNC_META;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use remora_admin::DrainReach;
 use remora_cluster::Cluster;
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
 use remora_model::{Folded, Health};
@@ -76,18 +77,16 @@ impl Listing {
         sleep(pause).await;
     }
 
-    /// Takes the node out of service until the agent stops. Returns whether all connected agents have
-    /// confirmed that, or `None` if it is pending. Unlike [`Self::drain`], it waits for an election:
-    /// no app is held up.
-    pub(in crate::agent) async fn drain_until_stop(
-        &self,
-    ) -> Result<Option<bool>, RegistrationError> {
+    /// Takes the node out of service until the agent stops. Unlike [`Self::drain`], it waits for an
+    /// election: no app is held up.
+    pub(in crate::agent) async fn drain_until_stop(&self) -> Result<DrainReach, RegistrationError> {
         self.registration.drain_until_stop().await?;
         if self.registration.has_pending_changes() {
-            return Ok(None);
+            return Ok(DrainReach::Pending);
         }
         tracing::info!("drained: this node is out of service");
-        Ok(Some(timeout(CONFIRM_TIMEOUT, self.cluster.reached_all()).await == Ok(true)))
+        let is_confirmed = timeout(CONFIRM_TIMEOUT, self.cluster.reached_all()).await == Ok(true);
+        Ok(if is_confirmed { DrainReach::Confirmed } else { DrainReach::Committed })
     }
 
     /// Announces a restart. If a replicated service would have no instance meanwhile, waits until

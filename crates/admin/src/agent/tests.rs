@@ -97,8 +97,8 @@ impl Frontends for Recorder {
         vec![format!("1 1 80 {service}.")]
     }
 
-    fn drain(&self) -> BoxFuture<'_, Result<Option<bool>, String>> {
-        Box::pin(async { Ok(Some(true)) })
+    fn drain(&self) -> BoxFuture<'_, Result<crate::DrainReach, String>> {
+        Box::pin(async { Ok(crate::DrainReach::Confirmed) })
     }
 }
 
