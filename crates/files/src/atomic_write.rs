@@ -136,6 +136,16 @@ pub(super) fn stage(
     Ok(Some(staged))
 }
 
+/// Gives an existing file the `required` owner, and takes the permissions from it that the required
+/// mode lacks. None are added, because the file may hold an older text with other secrets.
+pub(super) fn restrict(destination: &Path, required: RequiredAttributes) -> Result<(), WriteError> {
+    let Some(old) = fs::metadata(destination).ok().filter(fs::Metadata::is_file) else {
+        return Ok(());
+    };
+    set_owner(destination, required.owner)?;
+    required.mode.map_or(Ok(()), |mode| set_mode(destination, old.mode() & mode))
+}
+
 impl StagedFile {
     /// Returns the path that a check command reads.
     pub(super) fn path(&self) -> &Path {

@@ -111,6 +111,7 @@ impl TemplateJob {
             if !swept {
                 let directory = atomic_write::directory_of(&spec.destination);
                 atomic_write::sweep(directory, Some(&spec.destination));
+                restrict_old_text(&spec);
             }
             let host = Arc::new(LocalHost::default());
             let shared_host: Arc<dyn Host> = host.clone();
@@ -254,11 +255,21 @@ pub(super) fn stage(
         return Err(WriteError::NoDirectory { path: directory.to_owned() });
     }
     let required = RequiredAttributes { former, ..RequiredAttributes::find(&spec.attributes)? };
-    let staged = atomic_write::stage(&spec.destination, text, required, scratch_dir)?;
-    if staged.is_none() && spec.backup {
+    atomic_write::stage(&spec.destination, text, required, scratch_dir)
+}
+
+/// Protects the file and its backup as the config demands. A stricter mode must not wait for a
+/// rendering, which may be blocked for long.
+fn restrict_old_text(spec: &TemplateSpec) {
+    let restricted = RequiredAttributes::find(&spec.attributes)
+        .and_then(|required| atomic_write::restrict(&spec.destination, required));
+    // The next write sets the same attributes, and its failure reaches the status.
+    if let Err(error) = restricted {
+        tracing::warn!(%error, "cannot restrict access to the old text");
+    }
+    if spec.backup {
         restrict_backup(spec);
     }
-    Ok(staged)
 }
 
 fn backup_path(spec: &TemplateSpec) -> PathBuf {

@@ -163,6 +163,20 @@ async fn a_stricter_mode_also_protects_the_backup() {
 }
 
 #[tokio::test]
+async fn a_blocked_template_restricts_its_old_file_but_never_opens_it() {
+    for (old, configured, expected) in [(0o644, 0o640, 0o640), (0o600, 0o644, 0o600)] {
+        let world = World::new();
+        world.write("out", "old");
+        fs::set_permissions(world.path("out"), fs::Permissions::from_mode(old)).expect("a mode");
+        let mut template = world.template("{{ key('missing') }}", "out");
+        template.attributes.mode = Some(configured);
+        let files = world.start(vec![template], vec![]);
+        files.progress().wait_for(|it| !it.outdated.is_empty()).await.expect("a rendering");
+        assert_eq!(fs::metadata(world.path("out")).expect("a file").mode() & 0o777, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_directory_is_made_only_where_that_is_wanted() {
     let world = World::new();
     let mut template = world.template("text", "not/there");
