@@ -180,6 +180,28 @@ fn a_wait_ends_only_when_a_supervised_app_has_the_change() {
 }
 
 #[test]
+fn a_wait_for_a_key_ends_only_when_a_supervised_app_was_signalled() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let ip = server.spec.loopback.0;
+    // No signal is sent while the app is starting, which lasts until its check passes.
+    let config = format!(
+        "templates: [{{ contents: \"{{{{ key('web/color') }}}}\", destination: color }}]\n\
+         services: [{{ name: web, checks: [{{ tcp: \"{ip}:8080\", interval: 1s }}] }}]"
+    );
+    let script = "trap 'cat color; echo' HUP; cat color; echo; while :; do sleep 0.05; done";
+    run_ok(&server, "remora kv put web/color blue");
+    let app =
+        RunProcess::start(&server, &config, &["--on-change", "hup"], &["sh", "-c", script]);
+    app.wait_for_output("blue");
+    run_ok(&server, "remora kv put web/color red");
+    let waited = output(&server, "remora files --key web/color --wait 4s");
+    assert_has(&waited, &["signal or restart", "timed out", "exit 1"]);
+    let _started = std::net::TcpListener::bind((ip, 8080)).unwrap();
+    run_ok(&server, "remora files --key web/color --wait 60s");
+    app.wait_for_output("red");
+}
+
+#[test]
 fn a_wait_leaves_out_an_agent_whose_app_has_ended() {
     let dir = tempfile::tempdir().unwrap();
     let server = Agent::start(AgentSpec::server("server"));

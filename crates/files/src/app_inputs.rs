@@ -1,9 +1,11 @@
 //! What the app of `remora run` has taken. Its signal or restart counts as the reload of every file.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use remora_admin_api::{FileFailure, FileProgress};
 use remora_model::Position;
+use remora_state::{State, Topic};
 
 use super::key_reads::Reads;
 
@@ -16,18 +18,33 @@ const WAITING: &str = "waiting for the signal or restart of its app";
 pub(super) struct AppInputs {
     /// [`Progress::writes`](super::Progress::writes) at that time.
     pub(super) writes: u64,
-    pub(super) variables: Option<Variables>,
+    pub(super) variables: Option<AppVariables>,
     /// Why the app is not restarted with newer inputs.
     pub(super) refusal: Option<FileFailure>,
 }
 
-/// The variables that come from keys.
+/// The app's variables that come from keys.
 #[derive(Clone)]
-pub(super) struct Variables {
-    pub(super) reads: Reads,
-    pub(super) position: Position,
+pub struct AppVariables {
+    reads: Reads,
+    position: Position,
     /// Returns whether the current keys give the same variables.
-    pub(super) are_current: Arc<dyn Fn() -> bool + Send + Sync>,
+    are_current: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl AppVariables {
+    /// The variables have the keys of `topics` up to `position`, and all later writes while
+    /// `are_current` holds.
+    pub fn new(
+        topics: &BTreeSet<Topic>,
+        state: &State,
+        position: Position,
+        are_current: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> AppVariables {
+        let mut reads = Reads::default();
+        reads.update(topics, state);
+        AppVariables { reads, position, are_current: Arc::new(are_current) }
+    }
 }
 
 impl AppInputs {

@@ -66,6 +66,7 @@ use template::TemplateJob;
 use tried_commands::TriedCommands;
 use watch_loop::{FileJob, Runner};
 
+pub use app_inputs::AppVariables;
 pub use config::{
     Account, Argv, Attributes, Config, ForEachSpec, Guard, PrefixSpec, ReloadAction, ReloadSpec,
     ShrinkLimit, Slots, TemplateSource, TemplateSpec, Wait,

@@ -13,7 +13,7 @@ use remora_lifecycle::Detail;
 use remora_model::{KeyRange, Position};
 use remora_state::{State, Topic};
 
-use super::app_inputs::{AppInputs, Variables};
+use super::app_inputs::{AppInputs, AppVariables};
 use super::chained_files;
 use super::freshness::Freshness;
 use super::host::ReadFiles;
@@ -53,6 +53,18 @@ struct LastRender {
     last_write: u64,
     /// What the file had when the app was last known to have all of it.
     taken: Position,
+}
+
+impl LastRender {
+    /// Returns whether the app has the file's last write. If so, it also has the later changes of
+    /// the cluster that left the file as it was, and `taken` moves past them.
+    fn advance_app(&mut self, now: Position, app: &AppInputs) -> bool {
+        let has_last_write = self.last_write <= app.writes;
+        if has_last_write {
+            self.taken = self.freshness.progress(now).0.live;
+        }
+        has_last_write
+    }
 }
 
 struct Stall {
@@ -124,30 +136,14 @@ impl Renders {
         all
     }
 
-    /// Records that the app gets the files after this number of [`writes`](super::Progress::writes).
-    /// From the first call on, a file is live only once the app has it.
-    pub fn record_app_files(&self, writes: u64, now: Position) {
-        let app = AppInputs { writes, variables: None, refusal: None };
+    /// Records that the app gets the files after this number of [`writes`](super::Progress::writes),
+    /// and these variables. From the first call on, a file is live only once the app has it.
+    pub fn record_app_inputs(&self, writes: u64, now: Position, variables: Option<AppVariables>) {
+        let app = AppInputs { writes, variables, refusal: None };
         for render in self.files.lock().values() {
-            render.progress(now, None, Some(&app));
+            render.last.lock().advance_app(now, &app);
         }
-        let mut current = self.app.lock();
-        *current = Some(AppInputs { variables: current.take().and_then(|it| it.variables), ..app });
-    }
-
-    /// Records that the app's variables have the keys of `topics` up to `position`, and all later
-    /// writes while `are_current` holds. Call [`Renders::record_app_files`] first.
-    pub fn record_app_variables(
-        &self,
-        (topics, state): (&BTreeSet<Topic>, &State),
-        position: Position,
-        are_current: impl Fn() -> bool + Send + Sync + 'static,
-    ) {
-        let mut reads = Reads::default();
-        reads.update(topics, state);
-        if let Some(app) = &mut *self.app.lock() {
-            app.variables = Some(Variables { reads, position, are_current: Arc::new(are_current) });
-        }
+        *self.app.lock() = Some(app);
     }
 
     /// Records why the app does not get the writes up to `position`.
@@ -177,9 +173,15 @@ impl Render {
         last.at = Some(SystemTime::now());
     }
 
-    /// Records a write, before its run is recorded. `None`: its number is not known yet.
-    pub(super) fn record_write(&self, number: Option<u64>) {
-        self.last.lock().last_write = number.unwrap_or(u64::MAX);
+    /// Records that the file has changed, so that no app has it. Call this before the run is recorded,
+    /// which would otherwise make the file seem live for a moment.
+    pub(super) fn record_write(&self) {
+        self.last.lock().last_write = u64::MAX;
+    }
+
+    /// Records the value of `Progress::writes` from which on an app has that write.
+    pub(super) fn number_write(&self, writes: u64) {
+        self.last.lock().last_write = writes;
     }
 
     /// Returns the progress of this file by itself, with at most `max_reads` keys if that is set.
@@ -191,9 +193,10 @@ impl Render {
     ) -> (FileProgress, ReadFiles) {
         let mut last = self.last.lock();
         let (mut progress, files) = last.freshness.progress(now);
-        match app {
-            Some(app) if last.last_write > app.writes => app.hold_back(&mut progress, last.taken),
-            _ => last.taken = progress.live,
+        if let Some(app) = app
+            && !last.advance_app(now, app)
+        {
+            app.hold_back(&mut progress, last.taken);
         }
         let earlier_reads = last.stall.as_ref().map(|stall| stall.earlier_reads.as_ref());
         if matches!(earlier_reads, Some(None)) {

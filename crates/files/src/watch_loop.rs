@@ -205,7 +205,7 @@ impl Runner {
             }
             self.render.done(&report.topics, &state, report.result.outdated().is_some());
             if report.written > 0 {
-                self.render.record_write(None);
+                self.render.record_write();
             }
             let needs_reload = self.reload_handle.is_some() && (report.written > 0 || overdue);
             let mark = (report.topics == topics).then_some(mark);
@@ -448,7 +448,7 @@ impl Runner {
         self.progress.send_modify(|progress| {
             progress.writes += report.written;
             if report.written > 0 {
-                self.render.record_write(Some(progress.writes));
+                self.render.number_write(progress.writes);
             }
             let digest = report.digest.or_else(|| (report.written > 0).then(rand::random));
             progress.digest ^= digest.map_or(0, |digest| self.render.set_digest(digest));

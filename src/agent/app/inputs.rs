@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
 use remora_config::{AppSpec, OnChange};
-use remora_files::{Message, Obstacle, Progress, Renders};
+use remora_files::{AppVariables, Message, Obstacle, Progress, Renders};
 use remora_model::{Folded, Position};
 use remora_registration::is_restarting;
 use remora_state::Topic;
@@ -61,18 +61,20 @@ impl InputSource {
         if spec.command.is_empty() || spec.on_change == OnChange::Nothing {
             return;
         }
-        self.renders.record_app_files(inputs.writes, self.cluster.template_position());
         // A signal changes no environment.
-        if spec.env.is_empty() || spec.on_change != OnChange::Restart {
-            return;
-        }
+        let has_variables = !spec.env.is_empty() && spec.on_change == OnChange::Restart;
+        let variables = has_variables.then(|| self.taken_variables(spec, inputs));
+        self.renders.record_app_inputs(inputs.writes, self.cluster.template_position(), variables);
+    }
+
+    fn taken_variables(&self, spec: &AppSpec, inputs: &Inputs) -> AppVariables {
         let (cluster, prefixes, names) = (self.cluster.clone(), spec.env.clone(), spec.env_names);
         let taken = inputs.keys.variables.clone();
         let are_current = move || {
             variables(&cluster.snapshot(), &prefixes, names).is_ok_and(|now| now.variables == taken)
         };
-        let reads = (&topics(&spec.env).collect(), &*self.cluster.snapshot());
-        self.renders.record_app_variables(reads, inputs.position, are_current);
+        let topics = topics(&spec.env).collect();
+        AppVariables::new(&topics, &self.cluster.snapshot(), inputs.position, are_current)
     }
 
     /// Returns the keys behind the variables and the files.
