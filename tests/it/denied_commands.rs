@@ -67,6 +67,13 @@ fn an_export_fails_only_if_it_lacks_keys() {
     let (code, stderr) = fails(&server, &format!("{export} > keys.json"));
     assert!(code == Some(1) && stderr.contains("the export is incomplete"), "{stderr}");
     assert!(fs::read_to_string(server.path("keys.json")).unwrap().contains("app/a"));
+
+    let anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002";
+    let policies = json!({ "Policies": [{ "Name": "reader" }] });
+    put(&server.client().with_token(TOKEN), anonymous, policies);
+    run_ok(&server, "remora kv export app/a");
+    let (code, stderr) = fails(&server, "remora kv export app/ > keys.json");
+    assert!(code == Some(1) && stderr.contains("the export is incomplete"), "{stderr}");
 }
 
 /// Reads one request, and responds with the status and no body.

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use remora_client::{Client, Consistency, KeyEntry, Visibility, fits_in_url, prefix_range};
-use remora_etcd_proto::{KeyValue, PutRequest};
+use remora_etcd_proto::{KeyValue, PutRequest, RangeRequest};
 use remora_model::{decode_text, limits};
 use remora_text::units::{self, Unit};
 
@@ -58,11 +58,24 @@ struct Entry {
     value: String,
 }
 
+/// A caller without a token is not told whether a list was filtered, but etcd's range needs all keys.
+async fn may_read_all(api: &Client, prefix: &str) -> Result<bool> {
+    match api.call(&RangeRequest { count_only: true, ..prefix_range(prefix) }).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.has_status(StatusCode::FORBIDDEN) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
 pub(super) async fn export(args: &ExportArgs) -> Result {
     let api = args.common.api.open()?;
     let keys = api.keys(&args.prefix, Consistency::Consistent).await?;
     visibility::check_keys(&api, &args.prefix, &keys).await?;
-    let is_partial = keys.visibility == Visibility::Filtered;
+    let is_partial = match keys.visibility {
+        Visibility::Complete => false,
+        Visibility::Filtered => true,
+        Visibility::Unknown => !may_read_all(&api, &args.prefix).await?,
+    };
     let mut entries = Vec::new();
     for KeyEntry { key, flags, value, .. } in keys.items.into_iter().map(|entry| entry.value) {
         entries.push(Entry { key: Some(key), key64: None, flags, value: STANDARD.encode(value) });
