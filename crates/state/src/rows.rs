@@ -291,6 +291,12 @@ impl Identity {
     pub fn history_mark(&self) -> HistoryMark {
         HistoryMark { restored: self.restored, next_node: self.next_node }
     }
+
+    /// Returns whether a backup of `cluster` may have rights that this cluster has revoked. That of
+    /// another cluster may, after any restore: this one may have got its tokens that way.
+    pub fn may_have_revoked_from(&self, cluster: u128) -> bool {
+        cluster == self.cluster || self.restored != 0
+    }
 }
 
 /// What puts the histories of one cluster in order.

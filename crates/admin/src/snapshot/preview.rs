@@ -89,7 +89,8 @@ pub(super) fn summarize(
         summary.kept.extend(differences::kept_access(transition));
         summary.affected.extend(credentials::affected(before, after));
         summary.affected.extend(affected::other_clients(before, after));
-        if !transition.is_foreign() {
+        if transition.before.identity().may_have_revoked_from(transition.backup.identity().cluster)
+        {
             summary.revived = credentials::revived(before, after);
         }
     }

@@ -44,12 +44,6 @@ impl Transition {
         Ok(Transition { before, after, backup })
     }
 
-    /// Returns true if the cluster has never had the backup's data, and so has revoked none of it.
-    pub(super) fn is_foreign(&self) -> bool {
-        let own = self.before.identity();
-        own.cluster != self.backup.identity().cluster && own.restored == 0
-    }
-
     /// Reads the backup in a body, and passes the transition to `work`, which may take long.
     pub(super) async fn with_upload<T: Send + 'static>(
         parts: &AdminParts,

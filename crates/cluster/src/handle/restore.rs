@@ -59,15 +59,14 @@ impl RestoreOptions {
     /// current access control.
     fn check_revocations(self, state: &State, cluster: u128) -> Result<(), CommandRejected> {
         let is_untouched = state.acl().is_untouched() && state.accounts().are_untouched();
-        if self.with_access || self.allow_open || is_untouched {
+        let may_revive = !is_untouched && state.identity().may_have_revoked_from(cluster);
+        if self.with_access || self.allow_open || !may_revive {
             return Ok(());
         }
-        let is_own = cluster == state.identity().cluster;
-        let when = if is_own && !state.supports(Feature::RestoreKeepsAccess) {
-            "until all agents are upgraded"
-        } else if !is_own && state.identity().restored != 0 {
-            // It may have the tokens of this very backup from the earlier restore.
+        let when = if cluster != state.identity().cluster {
             "with the backup of another cluster, and after an earlier restore"
+        } else if !state.supports(Feature::RestoreKeepsAccess) {
+            "until all agents are upgraded"
         } else {
             return Ok(());
         };
