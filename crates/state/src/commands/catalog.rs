@@ -17,6 +17,7 @@ pub(super) fn apply_op(
     ops: &[CatalogOp],
 ) -> Result<Outcome, CommandRejected> {
     for op in ops {
+        let returning = taken_address::may_return(change_set, op);
         match op {
             CatalogOp::PutNode(def) => put_node(change_set, def)?,
             CatalogOp::PutInstance { node, def, source } => {
@@ -31,6 +32,9 @@ pub(super) fn apply_op(
             CatalogOp::RemoveNode(node) => remove_node(change_set, node),
             CatalogOp::RemoveInstance { node, id } => remove_instance(change_set, node, id),
             CatalogOp::RemoveCheck { node, id } => remove_check(change_set, node, id),
+        }
+        if let Some(node) = returning {
+            taken_address::review_return(change_set, node);
         }
     }
     Ok(Outcome::Done)

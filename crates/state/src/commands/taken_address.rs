@@ -12,9 +12,12 @@ use super::catalog::report;
 use super::change_set::ChangeSet;
 use crate::State;
 use crate::catalog::agent_health::{PRESENCE_CHECK, STOPPED_CHECK};
+use crate::command::CatalogOp;
 use crate::rows::CheckRow;
 
 pub(crate) const MARK: &str = " (another host may have its address)";
+/// The checks that fail if a node's agent is gone.
+const AGENT_CHECKS: [&str; 2] = [PRESENCE_CHECK, STOPPED_CHECK];
 /// The rows at one address that are examined. Thousands of nodes may share that of a gateway.
 const MAX_ROWS: usize = 64;
 
@@ -23,7 +26,7 @@ impl State {
     /// still run at their addresses.
     pub fn is_only_agent_gone(&self, check: &CheckRow) -> bool {
         self.supports(Feature::TakenAddress)
-            && [PRESENCE_CHECK, STOPPED_CHECK].contains(&&*check.def.id)
+            && AGENT_CHECKS.contains(&&*check.def.id)
             && check.source == Source::System
             && !check.output.ends_with(MARK)
     }
@@ -65,12 +68,32 @@ pub(super) fn review_address(change_set: &mut ChangeSet<'_>, node: &Folded, addr
     }
 }
 
+/// Returns the node that `op` may bring back: it is lost, and `op` changes a check that says so.
+pub(super) fn may_return<'a>(change_set: &mut ChangeSet<'_>, op: &'a CatalogOp) -> Option<&'a Folded> {
+    let (node, check): (_, &str) = match op {
+        CatalogOp::PutCheck { node, def, .. } => (node, &def.id),
+        CatalogOp::Report { node, check, .. } => (node, check),
+        CatalogOp::RemoveCheck { node, id } => (node, id),
+        _ => return None,
+    };
+    (AGENT_CHECKS.contains(&check) && change_set.state().is_lost(node)).then_some(node)
+}
+
+/// Marks the lost nodes at the address of `node`, if that is back. They had the address meanwhile.
+pub(super) fn review_return(change_set: &mut ChangeSet<'_>, node: &Folded) {
+    let state = change_set.state();
+    if let Some(row) = state.node(node.as_str()).filter(|_| !state.is_lost(node)) {
+        let address = row.def.address.clone();
+        review_address(change_set, node, &address);
+    }
+}
+
 fn mark(change_set: &mut ChangeSet<'_>, node: &Folded) {
     let state = change_set.state();
     if state.instances_on_node(node).next().is_none() {
         return;
     }
-    let checks = [PRESENCE_CHECK, STOPPED_CHECK].into_iter().filter_map(|id| state.check(node, id));
+    let checks = AGENT_CHECKS.into_iter().filter_map(|id| state.check(node, id));
     let unmarked =
         checks.filter(|row| row.status == Health::Critical && state.is_only_agent_gone(row));
     let unmarked: Vec<_> = unmarked.cloned().collect();

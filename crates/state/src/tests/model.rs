@@ -357,6 +357,26 @@ impl Model {
 /// Operations on the catalog.
 impl Model {
     pub fn apply_op(&mut self, op: &CatalogOp) -> Result<(), CommandRejected> {
+        let mut failed = self.nodes.all();
+        failed.retain(|(name, _)| self.is_failed(name));
+        self.change_rows(op)?;
+        for (name, node) in failed {
+            if self.nodes.has(&name) && !self.is_failed(&name) {
+                self.mark_others(&name, &node.value.address);
+            }
+        }
+        Ok(())
+    }
+
+    fn mark_others(&mut self, name: &Folded, address: &str) {
+        for (other, _) in self.nodes.all() {
+            if other != *name && self.has_address(&other, address) {
+                self.mark_taken(&other);
+            }
+        }
+    }
+
+    fn change_rows(&mut self, op: &CatalogOp) -> Result<(), CommandRejected> {
         match op {
             CatalogOp::PutNode(def) => self.put_node(def)?,
             CatalogOp::PutInstance { node, def, source } => {
@@ -424,11 +444,7 @@ impl Model {
             }
         }
         if old.as_ref().is_none_or(|old| old.address != def.address) {
-            for (other, _) in self.nodes.all() {
-                if other != name && self.has_address(&other, &def.address) {
-                    self.mark_taken(&other);
-                }
-            }
+            self.mark_others(&name, &def.address);
         }
         if old.as_ref() != Some(&def) {
             self.nodes.put(self.index + 1, &name, def);

@@ -115,6 +115,26 @@ fn a_holder_that_answers_keeps_its_name_until_its_node_fails() {
 }
 
 #[test]
+fn a_node_that_returns_takes_its_address_back_from_a_lost_one() {
+    let mut store = with_edge(ANY);
+    let present = |name| check(name, presence_check(), Source::System);
+    let fail = |agent| Command::MarkAgentFailed { nodes: vec![agent], term: 1 };
+    store.apply(at(1), write(FIRST, vec![node("vm", Some(EDGE), "10.0.0.1")], false));
+    store.apply(at(2), fail(EDGE));
+    assert!(is_admitted(&store.apply(at(3), join("next", 8, ANY))));
+    let next = store.state.member_named("next").unwrap().id;
+    let ops = vec![node("next", Some(next), "10.0.0.1"), present("next"), instance("next", "db", "db")];
+    assert_eq!(store.apply(at(3), Command::Catalog(ops)), Outcome::Done);
+    store.apply(at(4), fail(next));
+    let is_tried = |state: &State| {
+        state.is_only_agent_gone(state.check(&Folded::new("next"), &presence_check().id).unwrap())
+    };
+    assert!(is_tried(&store.state));
+    assert_eq!(store.apply(at(5), write(FIRST, vec![present("vm")], false)), Outcome::Done);
+    assert!(!is_tried(&store.state));
+}
+
+#[test]
 fn a_holder_that_does_not_answer_loses_its_name() {
     for rival in rivals() {
         let mut store = with_edge(ANY);
