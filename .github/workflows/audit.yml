@@ -16,7 +16,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: scripts/release --audit

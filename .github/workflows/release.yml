@@ -23,7 +23,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # The upgrade test builds the earlier releases.
           fetch-depth: 0
@@ -33,7 +33,7 @@ jobs:
       - run: scripts/release
         env:
           REMORA_TAG: ${{ github.ref_name }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: release-${{ matrix.runner }}
           path: |
@@ -53,10 +53,10 @@ jobs:
       REMORA_REGISTRY: ghcr.io
       REMORA_TAG: ${{ github.ref_name }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: release-*
           merge-multiple: true
