@@ -4,7 +4,9 @@ The caller has a fixed number of workers, so an instance that holds on to calls 
 """
 
 import contextlib
+import select
 import signal
+import socket
 import sys
 import threading
 import time
@@ -45,7 +47,7 @@ class Call:
 class Scene:
     """A caller, and the instances of one service, each with its own host and agent."""
 
-    def __init__(self, cluster, protocol, count):
+    def __init__(self, cluster, protocol, count, has_fallback):
         self.protocol = protocol
         self.calls = []
         self.site = site = Site(cluster, "edge")
@@ -55,7 +57,12 @@ class Scene:
         self.caller = site.add_edge("caller")
         listen = f"{self.caller.ip}:{UPSTREAM_PORT}"
         kind = "tcp" if protocol == "tcp" else "http"
-        self.caller.config["upstreams"] = [{"service": "app", "listen": listen, "protocol": kind}]
+        upstream = {"service": "app", "listen": listen, "protocol": kind}
+        if has_fallback:
+            upstream["fallback"] = ["spare"]
+            self.callees[-1].config["services"][0]["name"] = "spare"
+            self.callees[0].config["services"][0]["checks"][0]["timeout"] = "1s"
+        self.caller.config["upstreams"] = [upstream]
         start_all([*self.callees, self.caller])
         wait_until("the upstream has all instances", lambda: self.count_instances("ok") == count)
 
@@ -185,13 +192,37 @@ def lose_agent(scene):
     require_no_error(scene.calls)
 
 
+def use_fallback(scene):
+    """The calls that wait have no peer to be compared with, so the caller gets further workers."""
+    require({call.instance for call in scene.calls} <= {"callee0", None}, "the fallback was used too early")
+    with frozen(scene):
+        scene.observe_calls(DETECTION)
+        scene.start_workers()
+        calls = scene.observe_calls(WINDOW)
+        require_no_error(calls)
+        require({call.instance for call in calls} - {None} == {"callee1"}, "the fallback has not taken over")
+    scene.wait_answered_by_all()
+
+
+def idle_pool(scene):
+    """Connections on which the client has not spoken are no unanswered calls."""
+    scene.site.network.hosts[scene.caller].enter()
+    pool = [socket.create_connection((scene.caller.ip, UPSTREAM_PORT)) for _ in range(2 * WORKERS)]
+    scene.site.network.router.enter()
+    keeps_traffic([], scene)
+    closed, _, _ = select.select(pool, [], [], 0)
+    require(not closed, f"{len(closed)} idle connections were closed")
+
+
 # The number of instances, and what happens to them.
 CASES = {
     "frozen": (3, partial(loses_traffic, frozen)),
     "deadlocked": (3, partial(loses_traffic, deadlocked)),
     "dark-host": (3, partial(loses_traffic, dark)),
+    "fallback": (2, use_fallback),
     "all-slow": (3, partial(keeps_traffic, ["slow"] * 3)),
     "long-polls": (3, partial(keeps_traffic, ["long-polls"] * 3)),
+    "idle-pool": (3, idle_pool),
     "pause": (3, pause),
     "slow-beside-failing": (3, slow_beside_failing),
     "only-instance-slow": (1, partial(keeps_traffic, ["slow"])),
@@ -209,6 +240,6 @@ def cells():
 
 def play(protocol, count, happen):
     with Cluster() as cluster:
-        scene = Scene(cluster, protocol, count)
+        scene = Scene(cluster, protocol, count, has_fallback=happen is use_fallback)
         scene.start_workers()
         happen(scene)

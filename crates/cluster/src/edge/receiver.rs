@@ -355,7 +355,11 @@ impl ReplicationReceiver {
             return board.set(subject::SOURCE, Level::Warning, text);
         }
         if self.applier.replica().awaits_keys() {
-            return board.set(subject::SOURCE, Level::Warning, format!("waiting for the keys from {addr}"));
+            return board.set(
+                subject::SOURCE,
+                Level::Warning,
+                format!("waiting for the keys from {addr}"),
+            );
         }
         if state.applied().index < session.begun_at || self.applier.awaits_snapshot() {
             return;

@@ -192,7 +192,15 @@ impl StreamApplier {
     ) -> StreamApplier {
         let silence = heartbeat_interval::silence(heartbeat_interval::SHORTEST);
         let is_catalog_first = false;
-        StreamApplier { writer, options, arriving: None, level, comparison, silence, is_catalog_first }
+        StreamApplier {
+            writer,
+            options,
+            arriving: None,
+            level,
+            comparison,
+            silence,
+            is_catalog_first,
+        }
     }
 
     pub fn silence(&self) -> Duration {

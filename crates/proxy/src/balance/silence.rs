@@ -124,8 +124,9 @@ impl Silence {
     }
 
     /// Records that the endpoint was picked. Returns true if that is a trial, which has to be ended.
+    /// A sticky session may get a suspect at any time, and must not postpone the trial that is due.
     pub fn begin_trial(&self, now: Duration) -> bool {
-        let is_trial = self.is_suspect();
+        let is_trial = self.is_suspect() && self.accepts(now);
         if is_trial {
             self.tried_at.store(nanos(now), Relaxed);
             self.is_trial_open.store(true, Relaxed);
@@ -314,6 +315,7 @@ mod tests {
         let (silence, after) = (endpoint("hung"), |seconds| NOW + Duration::from_secs(seconds));
         assert!(silence.accepts(NOW) && !silence.begin_trial(NOW));
         assert!(silence.set_suspect(true, NOW) && !silence.set_suspect(true, after(5)));
+        assert!(!silence.begin_trial(after(9)), "a sticky session's call is no trial");
         assert!(!silence.accepts(after(9)) && silence.accepts(after(10)));
         assert!(silence.begin_trial(after(10)));
         assert!(!silence.accepts(after(69)) && silence.accepts(after(70)));

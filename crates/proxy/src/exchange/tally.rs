@@ -39,7 +39,11 @@ impl Exchange<'_> {
 
     /// Counts a request whose client has stopped waiting for a response.
     pub(crate) fn count_abandoned(&mut self) {
-        let waited = self.progressed.elapsed();
-        self.count_error(&format_args!("the client gave up after {waited:.1?} without a response"));
+        self.count_error(&GaveUp(self.progressed.elapsed()));
     }
 }
+
+/// The error of a call whose client has left after waiting this long.
+#[derive(Debug, thiserror::Error)]
+#[error("the client gave up after {0:.1?} without a response")]
+pub(super) struct GaveUp(pub Duration);

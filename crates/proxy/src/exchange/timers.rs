@@ -11,7 +11,7 @@ use super::{Attempt, Exchange, HALF_CLOSE_DELAY, HalfClose, Phase, Stop};
 use crate::message::Break;
 use crate::message::repeatable::Repeatable;
 use crate::policy::Fault;
-use crate::transport::dark_host::{DARK_AFTER, retransmissions};
+use crate::transport::dark_host::retransmissions;
 
 /// Nearly all requests end within this time. Only longer ones watch for the end of their instance
 /// and of the upstream.
@@ -120,7 +120,7 @@ impl Exchange<'_> {
         let count = peer.socket.stream.tcp().map_or(0, retransmissions);
         let interval = if count > 0 { DOUBTFUL_HOST_INTERVAL } else { HOST_INTERVAL };
         attempt.host_check = Some(Instant::now() + interval);
-        if count < DARK_AFTER || !self.upstream.has_working_peer(&attempt.picked.target) {
+        if !self.upstream.is_host_dark(&attempt.picked.target, count) {
             return Ok(());
         }
         // Otherwise the kernel would still deliver the request after its failure.

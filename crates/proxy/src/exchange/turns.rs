@@ -7,14 +7,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::tally::GaveUp;
 use crate::policy::Outcome;
 use crate::upstream::Upstream;
 use crate::upstream::endpoint::EndpointTarget;
 
 /// An instance whose first bytes come later does not greet, but rejects an idle client.
 const PROMPT_GREETING: Duration = Duration::from_secs(1);
-/// A client that closes sooner after its last bytes has sent a goodbye, or half-closes.
-const PROMPT_CLOSE: Duration = Duration::from_millis(250);
+/// A client that closes sooner after its last bytes has sent a goodbye, or half-closes. That is
+/// longer than for HTTP, where the proxy knows that a response is due.
+const GOODBYE_TIME: Duration = Duration::from_millis(250);
 
 /// Times are on the upstream's clock.
 pub(super) struct Turns<'t> {
@@ -100,7 +102,7 @@ impl<'t> Turns<'t> {
     pub(super) fn client_closed(&mut self, now: impl FnOnce() -> Duration) -> bool {
         if self.client == ClientState::Open {
             let waited = self.waiting_since.map(|_| now().saturating_sub(self.client_spoke_at));
-            let waited = waited.filter(|waited| *waited >= PROMPT_CLOSE);
+            let waited = waited.filter(|waited| *waited >= GOODBYE_TIME);
             self.client = waited.map_or(ClientState::Closed, ClientState::MayHaveGivenUp);
         }
         self.client != ClientState::Closed
@@ -110,8 +112,7 @@ impl<'t> Turns<'t> {
     pub(super) fn count_if_given_up(&mut self) {
         if let ClientState::MayHaveGivenUp(waited) = self.client {
             self.client = ClientState::Closed;
-            let why = format_args!("the client gave up after {waited:.1?} without a response");
-            self.upstream.meter.recent.failed(self.upstream.now(), &why);
+            self.upstream.meter.recent.failed(self.upstream.now(), &GaveUp(waited));
         }
     }
 }

@@ -130,3 +130,28 @@ async fn the_traffic_view_has_what_the_clients_saw() {
         assert!(row().connections >= 1, "{pair:?}");
     }
 }
+
+#[tokio::test]
+async fn a_tcp_call_has_failed_only_if_its_client_left_without_an_answer() {
+    // An instance that only follows the close, as a syslog server does, has owed no answer.
+    for (answers, errors) in [(true, 1), (false, 0)] {
+        let app = App::tcp("one", move |mut stream| async move {
+            stream.read_to_end(&mut Vec::new()).await.unwrap();
+            if answers {
+                stream.write_all(b"late").await.unwrap();
+            }
+        })
+        .await;
+        let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+        let row = || harness.proxy.calls(&|_| false).pop();
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.write_all(b"call").await.unwrap();
+        eventually("the instance has the connection", async || app.connections() == 1).await;
+        // Longer than a goodbye takes, by the real clock.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(client);
+        let has_ended = async || row().is_some_and(|it| it.connections == 0 && it.counts.requests == 1);
+        eventually("the connection has ended", has_ended).await;
+        assert_eq!(row().unwrap().counts.errors, errors, "{answers}");
+    }
+}

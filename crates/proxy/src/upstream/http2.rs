@@ -29,7 +29,7 @@ use super::versions::Versions;
 use crate::message::Break;
 use crate::policy::Outcome;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError};
-use crate::transport::dark_host::{DARK_AFTER, retransmissions};
+use crate::transport::dark_host::retransmissions;
 use crate::transport::stream::Stream;
 use keepalive::{Action, Keepalive, TICK};
 use traffic::{FrameCounter, Traffic};
@@ -279,9 +279,9 @@ impl Driver {
 
     /// Closes the connection if the instance's host has gone dark.
     fn check_host(&mut self) {
-        if let Some(socket) = self.socket.as_ref().filter(|it| retransmissions(it) >= DARK_AFTER)
+        if let Some(socket) = &self.socket
             && let Some((upstream, target)) = self.upstream.upgrade().zip(self.target.upgrade())
-            && upstream.has_working_peer(&target)
+            && upstream.is_host_dark(&target, retransmissions(socket))
         {
             // Otherwise the kernel would still deliver the requests after their failure.
             let _ = socket.set_linger(Some(Duration::ZERO));

@@ -88,6 +88,7 @@ fn errors_name_file_line_and_cause() {
         ("{{ sprig_uuidv4 }}", "uuidv4 is not available: its result is random"),
         ("{{ key \"a@dc2\" }}", "only the keys of their own datacenter, \"dc1\""),
         ("{{ range service \"web|bad\" }}{{ end }}", "there is no status \"bad\""),
+        ("{{ range service \".web\" }}{{ end }}", "\".web\" does not specify a service"),
     ] {
         let error = error(source);
         assert!(error.contains(expected), "{source}: {error}");
