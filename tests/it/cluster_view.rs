@@ -180,6 +180,28 @@ fn a_wait_ends_only_when_a_supervised_app_has_the_change() {
 }
 
 #[test]
+fn an_edited_template_is_live_only_when_a_supervised_app_has_it() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let dir = tempfile::tempdir().unwrap();
+    let source = dir.path().join("color.j2");
+    fs::write(&source, "blue\n").unwrap();
+    let config = format!("templates: [{{ source: {}, destination: color }}]", source.display());
+    // The old app ends only once the test lets it.
+    let script = "trap 'until test -e end; do sleep 0.05; done; exit' TERM; \
+                  cat color; while :; do sleep 0.05; done";
+    let options = ["--on-change", "restart", "--grace", "5m"];
+    let app = RunProcess::start(&server, &config, &options, &["sh", "-c", script]);
+    app.wait_for_output("blue");
+    run_ok(&server, "remora files --wait 60s");
+    fs::write(&source, "red\n").unwrap();
+    run_ok(&server, &format!("remora reload --http-addr {}", app.http()));
+    assert_has(&output(&server, "remora files --wait 4s"), &["pending", "timed out", "exit 1"]);
+    fs::write(app.path("end"), "").unwrap();
+    run_ok(&server, "remora files --wait 60s");
+    app.wait_for_output("red");
+}
+
+#[test]
 fn a_wait_for_a_key_ends_only_when_a_supervised_app_was_signalled() {
     let server = Agent::start(AgentSpec::server("server"));
     let ip = server.spec.loopback.0;
@@ -190,8 +212,7 @@ fn a_wait_for_a_key_ends_only_when_a_supervised_app_was_signalled() {
     );
     let script = "trap 'cat color; echo' HUP; cat color; echo; while :; do sleep 0.05; done";
     run_ok(&server, "remora kv put web/color blue");
-    let app =
-        RunProcess::start(&server, &config, &["--on-change", "hup"], &["sh", "-c", script]);
+    let app = RunProcess::start(&server, &config, &["--on-change", "hup"], &["sh", "-c", script]);
     app.wait_for_output("blue");
     run_ok(&server, "remora kv put web/color red");
     let waited = output(&server, "remora files --key web/color --wait 4s");

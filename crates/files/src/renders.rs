@@ -86,7 +86,11 @@ pub struct RenderStatus {
 impl Renders {
     pub(super) fn add(&self, file: &str, freshness: Freshness) -> Arc<Render> {
         let render = self.files.lock().entry(file.to_owned()).or_default().clone();
-        render.last.lock().freshness = freshness;
+        {
+            let mut last = render.last.lock();
+            // An edited template moves no position, so what the app had of the old one must not count.
+            (last.freshness, last.taken) = (freshness, Position::default());
+        }
         render
     }
 
