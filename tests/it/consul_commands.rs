@@ -68,7 +68,7 @@ fn services_are_registered_by_flags_and_commands_report_their_effect() {
     assert!(fails(&server, "remora members -status=alive").1.contains("STATUS column"));
     assert!(fails(&server, "remora lock --ttl 500000000000s l -- true").1.contains("more than"));
     remora("register --name cache");
-    assert_eq!(remora("drain"), "drained 1 instance: all agents have confirmed it\n");
+    assert_eq!(remora("drain"), "drained 1 instance: it was sent to all agents\n");
     assert_eq!(
         remora("leave"),
         "the agent is shutting down, and takes 1 instance out of service\n"

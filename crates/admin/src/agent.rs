@@ -88,9 +88,9 @@ pub trait Frontends: Send + Sync {
 pub enum DrainReach {
     /// Only this agent has it.
     Pending,
-    /// The cluster has it, but not every connected agent has confirmed it in time.
+    /// The cluster has it, but has not sent it to every connected agent in time.
     Committed,
-    /// All connected agents have it.
+    /// It was sent to all connected agents.
     Confirmed,
 }
 

@@ -28,9 +28,9 @@ pub(super) async fn run(args: &CommonArgs) -> Result {
 
 fn describe(drained: &DrainResponse) -> String {
     if drained.confirmed {
-        return "all agents have confirmed it".to_owned();
+        return "it was sent to all agents".to_owned();
     }
-    let mut text = "not every agent has confirmed it".to_owned();
+    let mut text = "it was not sent to every agent".to_owned();
     if drained.unreachable > 0 {
         text += &format!("; it has not reached {}", count(drained.unreachable, "agent"));
     }
