@@ -154,8 +154,8 @@ def loses_traffic(fault, scene):
         # One may be a trial.
         stuck = [call for call in calls if call.ended is None or call.error]
         require(len(stuck) <= 1, f"the sick instance still gets calls: {stuck}")
-        if fault is not deadlocked and scene.protocol == "http":
-            # The agent retries the calls that waited, except the first at a frozen instance.
+        if fault is dark and scene.protocol == "http":
+            # The agent retries the calls that the host has not acknowledged.
             earlier = scene.calls[: scene.calls.index(calls[0])]
             wait_until("the earlier calls end", lambda: sum(call.ended is None for call in earlier) <= 1)
             require_no_error(earlier)
@@ -192,6 +192,19 @@ def lose_agent(scene):
     require_no_error(scene.calls)
 
 
+def deadlock_among_long_polls(scene):
+    """The slow calls delay the verdict, and the sick instance must not take all workers meanwhile."""
+    scene.set_modes(*["long-polls"] * 3)
+    scene.observe_calls(DETECTION + WINDOW)
+    scene.set_modes("deadlocked")
+    scene.observe_calls(DETECTION)
+    calls = scene.observe_calls(WINDOW)
+    scene.observe_calls(apps_protocols.LONG_POLL + 1)
+    require(len(calls) > WORKERS, f"the caller has made only {len(calls)} calls")
+    stuck = [call for call in calls if call.ended is None or call.error]
+    require(len(stuck) <= 1, f"the sick instance still gets calls: {stuck}")
+
+
 def use_fallback(scene):
     """The calls that wait have no peer to be compared with, so the caller gets further workers."""
     require({call.instance for call in scene.calls} <= {"callee0", None}, "the fallback was used too early")
@@ -218,6 +231,7 @@ def idle_pool(scene):
 CASES = {
     "frozen": (3, partial(loses_traffic, frozen)),
     "deadlocked": (3, partial(loses_traffic, deadlocked)),
+    "deadlocked-among-long-polls": (3, deadlock_among_long_polls),
     "dark-host": (3, partial(loses_traffic, dark)),
     "fallback": (2, use_fallback),
     "all-slow": (3, partial(keeps_traffic, ["slow"] * 3)),

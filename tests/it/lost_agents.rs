@@ -1,6 +1,6 @@
 //! What an upstream does while no agent vouches for its instances.
 
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::json;
@@ -45,6 +45,84 @@ fn the_instance_of_a_lost_agent_is_tried_until_its_address_is_taken() {
 
     register(&server, &json!({ "Node": "successor", "Address": ip }));
     wait_until("the address gets no calls", || call() == 503);
+}
+
+#[test]
+fn a_lost_agents_port_gets_no_calls_once_it_has_refused_one() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
+    let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
+    let ip = spec.loopback.0;
+    let service = format!("services: [{{ name: db, address: {ip}, port: 8080 }}]");
+    let mut callee = Agent::start(spec.with(&service));
+    let caller = Agent::start(spec_of_caller(&server, "http"));
+    let upstream = Client::new(&format!("{}:9000", caller.spec.loopback.0));
+    let call = || upstream.get("/who").unwrap().status;
+    callee.kill();
+    caller.wait_for_log("tries those whose agents are lost");
+    assert_eq!(call(), 502);
+    let _stranger = App::start("mail", ip, 8080);
+    assert_eq!(call(), 503);
+    callee.launch_again();
+    wait_until("the agent vouches for the port again", || call() == 200);
+}
+
+#[test]
+fn the_return_of_a_lost_agent_ends_no_calls_before_its_check_has_run() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
+    let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
+    let (ip, dir) = (spec.loopback.0, tempfile::tempdir().unwrap());
+    let _app = App::start("db", ip, 8080);
+    let hold = dir.path().join("hold");
+    let probe = format!("while test -e {}; do sleep 0.1; done", hold.display());
+    let check = json!({ "exec": ["sh", "-c", probe], "interval": "1s", "timeout": "5m" });
+    let service =
+        format!("services: [{{ name: db, address: {ip}, port: 8080, checks: [{check}] }}]");
+    let mut callee = Agent::start(spec.with(&service));
+    let caller = Agent::start(spec_of_caller(&server, "http"));
+    let upstream = Client::new(&format!("{}:9000", caller.spec.loopback.0));
+    let call = || upstream.get("/who").unwrap().status;
+    wait_until("the instance is healthy", || call() == 200);
+    callee.kill();
+    caller.wait_for_log("tries those whose agents are lost");
+
+    std::fs::write(&hold, "").unwrap();
+    callee.launch_again();
+    wait_until("the caller sees the agent, and a check without a result", || {
+        let checks = caller.client().get("/v1/health/node/callee?stale").unwrap().json();
+        let statuses = checks.as_array().unwrap().iter().map(|check| &check["Status"]);
+        statuses.eq([&json!("passing"), &json!("critical")])
+    });
+    assert_eq!(call(), 200);
+    std::fs::remove_file(&hold).unwrap();
+}
+
+#[test]
+fn a_connection_to_a_lost_agents_app_outlasts_its_node_until_a_better_instance_comes() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
+    let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
+    let ip = spec.loopback.0;
+    let database = TcpListener::bind((ip, 5432)).unwrap();
+    let service = format!("services: [{{ name: db, address: {ip}, port: 5432 }}]");
+    let mut callee = Agent::start(spec.with(&service));
+    let caller = Agent::start(spec_of_caller(&server, "tcp, drain: 1s"));
+    callee.kill();
+    caller.wait_for_log("tries those whose agents are lost");
+    let mut connection = TcpStream::connect((caller.spec.loopback.0, 9000)).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let (mut accepted, _) = database.accept().unwrap();
+
+    let removal = json!({ "Node": "callee" }).to_string();
+    assert_eq!(server.client().put("/v1/catalog/deregister", removal).unwrap().status, 200);
+    wait_until("the upstream is empty", || {
+        caller.client().get("/status").unwrap().json()["upstreams"][0]["state"] == "none"
+    });
+    accepted.write_all(b"x").unwrap();
+    assert_eq!(connection.read(&mut [0]).unwrap(), 1);
+
+    let service = json!({ "Service": "db", "Port": 5433 });
+    register(&server, &json!({ "Node": "new", "Address": ip, "Service": service }));
+    let end = connection.read(&mut [0]).map_err(|error| error.kind());
+    assert!(matches!(end, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{end:?}");
 }
 
 #[test]

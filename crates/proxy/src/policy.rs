@@ -139,10 +139,11 @@ impl Fault {
             | Fault::BrokenResponse
             | Fault::Unavailable
             | Fault::TryTimeout
-            | Fault::Silent
             | Fault::Timeout => Outcome::Bad,
             Fault::Refused | Fault::Cancelled => Outcome::Refused,
-            Fault::Unprocessed
+            // A silent instance may only be busy, and is suspect already.
+            Fault::Silent
+            | Fault::Unprocessed
             | Fault::Stale
             | Fault::Idle
             | Fault::Drained
@@ -243,6 +244,8 @@ pub(crate) enum Standing {
     AgentLost,
     /// Its agent has stopped without a drain, which says as little. The cluster soon removes it.
     AgentStopped,
+    /// It got calls although its agent was gone, and the cluster has now removed its node.
+    Expired,
     /// Its agent or scheduler is stopping it, and kills it after its grace period.
     Stopping,
     /// It is deregistered or in maintenance, or has lost the tag or changed its address.
@@ -263,7 +266,8 @@ impl Standing {
             | Standing::Unchecked
             | Standing::TimedOut
             | Standing::AgentLost
-            | Standing::AgentStopped => is_guess.then_some(config.timeouts.drain),
+            | Standing::AgentStopped
+            | Standing::Expired => is_guess.then_some(config.timeouts.drain),
         }
     }
 }

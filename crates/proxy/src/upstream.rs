@@ -80,8 +80,8 @@ struct InstanceSet {
     failed_at: Mutex<Option<Instant>>,
     /// Why a target may have healthy instances that the set lacks.
     unreadable: ArcSwapOption<Failure>,
-    /// The instances are critical, and are used for lack of others.
-    fails_open: AtomicBool,
+    /// Why the instances are in the set.
+    eligibility: Mutex<Eligibility>,
 }
 
 /// The instances of an upstream that get calls.
@@ -197,8 +197,9 @@ impl Upstream {
         self.set.current.load().as_ref().map_or(0, |set| set.len())
     }
 
+    /// Returns whether the instances are critical, and are used for lack of others.
     pub(crate) fn fails_open(&self) -> bool {
-        self.set.fails_open.load(Ordering::Relaxed)
+        *self.set.eligibility.lock() > Eligibility::Drained
     }
 
     /// Returns the healthy instances.
@@ -263,6 +264,11 @@ impl Upstream {
             let (service, instance) = (&self.label, target.address());
             tracing::debug!(%service, %instance, %reason, "cannot connect");
             self.meter.connect_failures.inc();
+            if *kind == ConnectErrorKind::Refused
+                && *self.set.eligibility.lock() == Eligibility::AgentLost
+            {
+                target.departure.refute();
+            }
             match kind {
                 ConnectErrorKind::Local => {}
                 // The caller offers HTTP/2 next.
@@ -319,10 +325,11 @@ impl Upstream {
         }
         // The remaining instances are not in the new set. They go first, because a new instance may
         // have the same labels.
+        let former = std::mem::replace(&mut *self.set.eligibility.lock(), instances.eligibility);
         for target in known.into_values() {
             target.meter.series.release();
             target.pool.retire();
-            self.departed.add(target);
+            self.departed.add(target, former);
         }
         // The instances of the first set need no slow start.
         let joined = (!old.is_empty()).then(|| self.now());
@@ -343,7 +350,6 @@ impl Upstream {
         let has_own = set.levels().any(|level| level.priority == 0);
         let has_failed =
             set.is_empty() && !registered.is_empty() && !self.config.timeouts.recovery.is_zero();
-        self.set.fails_open.store(instances.eligibility > Eligibility::Drained, Ordering::Relaxed);
         self.set.unreadable.store(instances.unreadable().map(Arc::new));
         self.set.current.store(Some(Arc::new(set)));
         if !has_failed || !old.is_empty() {

@@ -112,9 +112,14 @@ fn with_ejections(label: &str, rows: &[&UpstreamInstance], nodes: &mut Nodes) ->
     let ejected: Vec<_> = instances.values().flatten().collect();
     let first = ejected.first()?;
     let level = if ejected.len() == instances.len() { Level::Critical } else { Level::Warning };
-    let mut summary =
-        format!("{} of {} ejected", ejected.len(), count(instances.len(), "instance"));
     let has = |state| rows.iter().any(|row| row.state == state);
+    let state = match (has("ejected"), has("suspect")) {
+        (true, true) => "ejected or suspect",
+        (false, true) => "suspect",
+        (_, false) => "ejected",
+    };
+    let mut summary =
+        format!("{} of {} {state}", ejected.len(), count(instances.len(), "instance"));
     if has("fallback") && !has("ok") {
         summary += ": traffic goes to a fallback";
     }

@@ -51,6 +51,11 @@ impl PeakEwma {
         self.outstanding.load(Ordering::Relaxed)
     }
 
+    /// Returns whether the endpoint may get a call: it is not suspect, or a trial is due.
+    pub fn accepts_call(&self, now: Duration) -> bool {
+        !self.silence.is_suspect() || self.silence.is_trial_due(now, self.outstanding())
+    }
+
     /// Records a response. A slower one counts at once (the peak), a faster one gradually.
     pub fn observe(&self, now: Duration, latency: Duration) {
         let observed = latency.as_nanos() as f64;
@@ -144,7 +149,7 @@ impl PeakEwma {
 
     /// Returns the cost of one more request: the latency times the queue.
     pub(super) fn cost(&self, now: Duration) -> f64 {
-        let penalty = nanos(self.silence.penalty(now)) as f64;
+        let penalty = nanos(self.silence.penalty(now, self.outstanding())) as f64;
         (self.latency_at(now).max(penalty) + LATENCY_FLOOR) * self.queue()
     }
 

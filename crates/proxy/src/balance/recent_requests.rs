@@ -73,11 +73,13 @@ impl RecentCounts {
         buckets.map(|(bucket, count)| (middle(bucket), *count))
     }
 
-    /// Returns the share of the responses that took at least this long. It is never 0, and 1 if there
-    /// were none: a small sample cannot show that something never happens.
+    /// Returns the share of the responses that took at least this long. It is 1 if there were few,
+    /// which cannot show that something is rare.
     pub fn share_slower_than(&self, latency: Duration) -> f64 {
+        const MIN_RESPONSES: u64 = 10;
         let slow: u64 = self.latencies.iter().skip(bucket(latency)).sum();
-        (slow + 1) as f64 / (self.latencies.iter().sum::<u64>() + 1) as f64
+        let all: u64 = self.latencies.iter().sum();
+        if all < MIN_RESPONSES { 1.0 } else { slow as f64 / all as f64 }
     }
 }
 

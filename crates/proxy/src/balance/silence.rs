@@ -7,8 +7,11 @@
 //! * **With the peers.** One of them must answer. If all are silent alike, the cause is load, and to
 //!   move it would only make that worse.
 //!
-//! Any answer ends the suspicion. The calls that still wait are thus the trials of a suspect, and it
-//! gets a further one only rarely, because each may block a worker of the caller.
+//! Until that verdict, which takes long in a service that has slow calls, the silence counts as the
+//! endpoint's latency. The default policy then prefers its peers, but nothing is reported.
+//!
+//! Any answer ends the silence. The calls that still wait are thus the trials of a silent endpoint,
+//! and it gets a further one only rarely, because each may block a worker of the caller.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,15 +26,21 @@ use super::most_ejected;
 const MIN_SILENCE: Duration = Duration::from_millis(1500);
 /// Fewer unanswered calls in a row may be rare slow ones that have met by chance.
 const MIN_UNANSWERED: u32 = 3;
-/// A silence counts if ordinary slow calls would cause it with a lower probability.
-const MAX_CHANCE: f64 = 0.001;
+/// A silence counts only if fewer of the service's answers take half as long. More unanswered calls
+/// prove no more, because long polls often begin together.
+const MAX_SLOW_SHARE: f64 = 0.01;
 /// A peer with this many errors in a row does not count as answering.
 const MAX_ERRORS: u32 = 3;
-/// The most that a silence adds to an endpoint's latency before it is judged.
-pub const MAX_PENALTY: Duration = Duration::from_millis(500);
-/// The time from one trial of a suspect to the next, if it has ended and if it is still open.
+/// How long an endpoint is avoided after two unanswered calls.
+pub const PAUSE: Duration = Duration::from_millis(500);
+/// The most latency that a silence counts as. The endpoints of a protocol without answers, such as
+/// syslog, soon all have it.
+const MAX_PENALTY: Duration = Duration::from_secs(10);
+/// The time from one call at a silent endpoint to the next, if none is open there and if one is.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 const OPEN_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
+/// A peer that has answered within this time works, whatever its check says.
+pub const RECENT_ANSWER: Duration = Duration::from_secs(5);
 
 /// The calls and the answers of one endpoint. Every method takes `&self` and never blocks. `now` is
 /// from any monotonic clock, always the same one. Times are in nanoseconds.
@@ -49,9 +58,7 @@ pub struct Silence {
     errors: AtomicU32,
     is_check_silent: AtomicBool,
     is_suspect: AtomicBool,
-    /// When the suspicion or its last trial began.
-    tried_at: AtomicU64,
-    is_trial_open: AtomicBool,
+    picked_at: AtomicU64,
 }
 
 fn age(now: Duration, time: &AtomicU64) -> Duration {
@@ -59,20 +66,28 @@ fn age(now: Duration, time: &AtomicU64) -> Duration {
 }
 
 impl Silence {
-    /// Returns whether an earlier call is unanswered, so that this one is not the cause of a silence.
-    pub fn record_call(&self, now: Duration) -> bool {
-        let earlier = self.unanswered.fetch_add(1, Relaxed);
-        match earlier {
+    pub fn record_pick(&self, now: Duration) {
+        self.picked_at.store(nanos(now), Relaxed);
+    }
+
+    pub fn record_call(&self, now: Duration) {
+        match self.unanswered.fetch_add(1, Relaxed) {
             0 => self.first_sent.store(nanos(now), Relaxed),
             1 => self.second_sent.store(nanos(now), Relaxed),
             _ => {}
         }
-        earlier > 0
     }
 
     /// Takes back a call that the endpoint could not have answered yet.
     pub fn withdraw_call(&self) {
         let _ = self.unanswered.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1));
+    }
+
+    /// Takes back a call that its client has cancelled after `waited`, unless an answer was overdue.
+    pub fn record_cancellation(&self, waited: Duration) {
+        if nanos(waited) / 2 < self.answer_time.load(Relaxed) {
+            self.withdraw_call();
+        }
     }
 
     /// Records that the endpoint has sent anything, or has closed a connection.
@@ -96,6 +111,12 @@ impl Silence {
         self.is_check_silent.store(is_silent, Relaxed);
     }
 
+    /// Returns whether a call that is still unanswered was `sent` when the silence had already lasted.
+    /// It then waits in a queue. Earlier calls may be running, and be what keeps the app's workers busy.
+    pub fn is_queued(&self, sent: Duration) -> bool {
+        self.unanswered.load(Relaxed) >= MIN_UNANSWERED && age(sent, &self.second_sent) >= PAUSE
+    }
+
     pub fn is_check_silent(&self) -> bool {
         self.is_check_silent.load(Relaxed)
     }
@@ -105,37 +126,14 @@ impl Silence {
     }
 
     /// Records a verdict of [`judge`]. Returns whether it differs from the last one.
-    pub fn set_suspect(&self, is_suspect: bool, now: Duration) -> bool {
-        let has_changed = self.is_suspect.swap(is_suspect, Relaxed) != is_suspect;
-        if has_changed {
-            self.tried_at.store(nanos(now), Relaxed);
-        }
-        has_changed
+    pub fn set_suspect(&self, is_suspect: bool) -> bool {
+        self.is_suspect.swap(is_suspect, Relaxed) != is_suspect
     }
 
-    /// Returns whether the endpoint may get a call: it is not suspect, or a trial is due.
-    pub fn accepts(&self, now: Duration) -> bool {
-        if !self.is_suspect() {
-            return true;
-        }
-        let is_open = self.is_trial_open.load(Relaxed);
-        let interval = if is_open { OPEN_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
-        age(now, &self.tried_at) >= interval
-    }
-
-    /// Records that the endpoint was picked. Returns true if that is a trial, which has to be ended.
-    /// A sticky session may get a suspect at any time, and must not postpone the trial that is due.
-    pub fn begin_trial(&self, now: Duration) -> bool {
-        let is_trial = self.is_suspect() && self.accepts(now);
-        if is_trial {
-            self.tried_at.store(nanos(now), Relaxed);
-            self.is_trial_open.store(true, Relaxed);
-        }
-        is_trial
-    }
-
-    pub fn end_trial(&self) {
-        self.is_trial_open.store(false, Relaxed);
+    /// Returns whether an endpoint that is silent, and has `open` calls, gets one more.
+    pub(super) fn is_trial_due(&self, now: Duration, open: u32) -> bool {
+        let interval = if open > 0 { OPEN_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
+        age(now, &self.picked_at) >= interval
     }
 
     pub fn has_answered_within(&self, time: Duration, now: Duration) -> bool {
@@ -147,17 +145,16 @@ impl Silence {
         self.has_answered_within(wait, now) && self.slowness(now) < wait / 2
     }
 
-    /// Returns the latency that a silence stands for while it is too short to be judged. Without it, a
-    /// hung endpoint would take all workers of a caller in that time. After two unanswered calls, it
-    /// pauses until a third has been sent: only that can show that they were merely slow.
-    pub(super) fn penalty(&self, now: Duration) -> Duration {
-        let max = match self.unanswered.load(Relaxed) {
-            0 | 1 => return Duration::ZERO,
-            2 => MAX_PENALTY,
-            _ => MIN_SILENCE,
-        };
-        let silence = age(now, &self.second_sent);
-        if silence < max { silence.min(MAX_PENALTY) } else { Duration::ZERO }
+    /// Returns the latency that a silence stands for. Without it, a hung endpoint would seem the
+    /// quickest, and take all workers of a caller. After two unanswered calls, it only pauses: a third
+    /// has to show whether they were merely slow.
+    pub(super) fn penalty(&self, now: Duration, open: u32) -> Duration {
+        let silence = || age(now, &self.second_sent);
+        match self.unanswered.load(Relaxed) {
+            2 if silence() < PAUSE => silence(),
+            MIN_UNANSWERED.. if !self.is_trial_due(now, open) => silence().min(MAX_PENALTY),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Returns false if [`judge`] would find the endpoint answering, whatever its peers do.
@@ -199,31 +196,32 @@ pub enum Verdict {
 }
 
 /// Returns a verdict for each peer. `share_slower_than` is the share of the service's recent answers
-/// that took at least this long, and 1 if there were none.
+/// that took at least this long, and 1 if there were too few.
 pub fn judge(
     peers: &[Peer<'_>],
     now: Duration,
     share_slower_than: impl Fn(Duration) -> f64,
 ) -> Vec<Verdict> {
-    let witnesses = peers.iter().filter(|peer| {
-        !peer.is_ejected
-            && !peer.silence.is_check_silent()
-            && peer.silence.errors.load(Relaxed) < MAX_ERRORS
-    });
-    let mut verdicts = vec![Verdict::Answering; peers.len()];
-    let Some(quickest) = witnesses.map(|peer| peer.silence.slowness(now)).min() else {
-        return verdicts;
+    let witnesses = peers
+        .iter()
+        .filter(|peer| !peer.is_ejected && peer.silence.errors.load(Relaxed) < MAX_ERRORS)
+        .map(|peer| peer.silence);
+    let quickest = |is_witness: &dyn Fn(&Silence) -> bool| {
+        let times = witnesses.clone().filter(|it| is_witness(it)).map(|it| it.slowness(now));
+        times.min().unwrap_or(Duration::MAX)
     };
+    // If every health endpoint is slow, a silent check says nothing, but the calls still do.
+    let quickest_checked = quickest(&|it| !it.is_check_silent());
+    let quickest = quickest_checked.min(quickest(&|it| it.has_answered_within(RECENT_ANSWER, now)));
+    let is_unusual =
+        |time: Duration| quickest < time / 2 && share_slower_than(time / 2) < MAX_SLOW_SHARE;
     let is_silent = |silence: &Silence| {
-        let is_unusual = |time: Duration| {
-            let calls = f64::from(silence.unanswered.load(Relaxed));
-            quickest < time / 2 && share_slower_than(time / 2).powf(calls) < MAX_CHANCE
-        };
         // An app whose health endpoint alone is slow keeps its calls.
         let wait = silence.wait(now);
-        silence.is_check_silent() && wait >= MIN_SILENCE && quickest < wait / 2
+        silence.is_check_silent() && wait >= MIN_SILENCE && quickest_checked < wait / 2
             || silence.of_calls(now).is_some_and(is_unusual)
     };
+    let mut verdicts = vec![Verdict::Answering; peers.len()];
     let (mut silent, others): (Vec<_>, Vec<_>) =
         peers.iter().zip(&mut verdicts).partition(|(peer, _)| is_silent(peer.silence));
     let ejected = others.iter().filter(|(peer, _)| peer.is_ejected).count();
@@ -250,7 +248,7 @@ mod tests {
     fn endpoint(word: &str) -> Silence {
         let silence = Silence::default();
         silence.record_success(ago(20_000), Duration::from_millis(5));
-        let send = |count, millis| (0..count).for_each(|_| _ = silence.record_call(ago(millis)));
+        let send = |count, millis| (0..count).for_each(|_| silence.record_call(ago(millis)));
         match word.trim_end_matches('?') {
             "idle" => {}
             "quick" | "ejected" => silence.record_success(ago(1), Duration::from_millis(5)),
@@ -272,7 +270,7 @@ mod tests {
         for (words, slow_share, expected) in [
             ("hung quick quick", 0.001, "S.."),
             ("hung idle", 0.001, "S."),
-            ("hung quick", 0.05, "S."),
+            ("hung? quick? quick?", 0.001, "S.."),
             ("one? idle idle", 1.0, "S.."),
             ("hung hung quick", 0.001, "Ss."),
             ("hung hung quick quick", 0.001, "SS.."),
@@ -283,7 +281,8 @@ mod tests {
             ("hung hung one", 0.001, "..."),
             ("hung hung late", 0.001, "..."),
             ("hung? hung? hung?", 0.001, "..."),
-            ("hung quick quick", 0.5, "..."),
+            ("hung quick quick", 0.05, "..."),
+            ("one? quick? quick?", 0.001, "..."),
             ("hung idle idle", 1.0, "..."),
             ("hung? hung? failing", 0.001, "..."),
             ("hung hung ejected", 0.001, "..."),
@@ -311,16 +310,30 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_gets_one_trial_at_a_time() {
-        let (silence, after) = (endpoint("hung"), |seconds| NOW + Duration::from_secs(seconds));
-        assert!(silence.accepts(NOW) && !silence.begin_trial(NOW));
-        assert!(silence.set_suspect(true, NOW) && !silence.set_suspect(true, after(5)));
-        assert!(!silence.begin_trial(after(9)), "a sticky session's call is no trial");
-        assert!(!silence.accepts(after(9)) && silence.accepts(after(10)));
-        assert!(silence.begin_trial(after(10)));
-        assert!(!silence.accepts(after(69)) && silence.accepts(after(70)));
-        silence.end_trial();
-        assert!(!silence.accepts(after(19)) && silence.accepts(after(20)));
+    fn a_trial_is_rare_while_any_call_is_open() {
+        let silence = endpoint("hung");
+        silence.record_pick(NOW);
+        let is_due =
+            |(seconds, open)| silence.is_trial_due(NOW + Duration::from_secs(seconds), open);
+        assert_eq!([(9, 0), (10, 0), (59, 3), (60, 3)].map(is_due), [false, true, false, true]);
+    }
+
+    #[test]
+    fn only_a_call_that_was_sent_into_the_silence_is_queued() {
+        let silence = endpoint("hung?");
+        let are_queued = || [3000, 2000, 1900, 1500].map(|millis| silence.is_queued(ago(millis)));
+        assert_eq!(are_queued(), [false, false, false, true]);
+        silence.record_life();
+        assert_eq!(are_queued(), [false; 4]);
+    }
+
+    #[test]
+    fn an_expired_deadline_does_not_excuse_the_next() {
+        for (waited, remaining) in [(1, 0), (1000, 3)] {
+            let silence = endpoint("hung");
+            (0..3).for_each(|_| silence.record_cancellation(Duration::from_millis(waited)));
+            assert_eq!(silence.unanswered.load(Relaxed), remaining);
+        }
     }
 
     #[test]
@@ -336,16 +349,23 @@ mod tests {
     }
 
     #[test]
-    fn the_penalty_lets_a_third_call_through_and_ends_with_the_verdict() {
+    fn the_penalty_lets_a_third_call_through_and_then_only_trials() {
         let silence = Silence::default();
-        let penalty = |millis| silence.penalty(NOW + Duration::from_millis(millis)).as_millis();
-        silence.record_call(NOW);
+        let after = |millis| NOW + Duration::from_millis(millis);
+        let penalty = |millis| silence.penalty(after(millis), 3).as_millis();
+        let send = |millis| {
+            silence.record_pick(after(millis));
+            silence.record_call(after(millis));
+        };
+        send(0);
         assert_eq!(penalty(400), 0);
-        silence.record_call(NOW);
+        send(0);
         assert_eq!([400, 600].map(penalty), [400, 0]);
-        silence.record_call(NOW + Duration::from_millis(600));
-        assert_eq!([700, 1400, 1500].map(penalty), [500, 500, 0]);
+        send(600);
+        assert_eq!([700, 5000, 60_000, 60_600].map(penalty), [700, 5000, 10_000, 0]);
+        send(60_600);
+        assert_eq!(penalty(60_700), 10_000);
         silence.record_life();
-        assert_eq!(penalty(700), 0);
+        assert_eq!(penalty(60_700), 0);
     }
 }

@@ -99,10 +99,8 @@ impl Exchange<'_> {
     /// Returns a future that completes when the attempt has to end, or should be retried.
     fn watch_instance(&self, attempt: &Attempt) -> BoxFuture<'static, Fault> {
         let (upstream, target) = (self.upstream.clone(), attempt.picked.target.clone());
-        // The first unanswered request may itself block an app with one thread, and then the next.
         let may_retry = self.request.repeatable == Repeatable::Safe
             && !self.request.key.is_session
-            && attempt.picked.is_behind_another
             && attempt.phase < Phase::Body;
         let (begun, sent) = (attempt.begun, attempt.picked.at);
         Box::pin(async move {

@@ -75,8 +75,14 @@ impl<'t> Turns<'t> {
         if self.unused_since.take().is_some_and(|at| now.saturating_sub(at) < PROMPT_GREETING) {
             self.upstream.comparison.instances_greet.store(true, Ordering::Relaxed);
         }
-        // The answer has come too late.
-        self.count_if_given_up();
+        if let ClientState::MayHaveGivenUp(waited) = self.client {
+            // Bytes that promptly follow the client's close are a goodbye, such as TLS's close_notify.
+            // Later ones are an answer that has come too late.
+            if now >= self.client_spoke_at + waited + GOODBYE_TIME {
+                self.count_if_given_up();
+            }
+            self.client = ClientState::Closed;
+        }
         match self.waiting_since.take() {
             Some(since) => {
                 self.upstream.record_answer(

@@ -115,16 +115,13 @@ impl Search<'_, '_> {
     }
 
     /// Sends the head of the request to an instance. Returns none if that cannot be connected to.
-    async fn begin(
-        &mut self,
-        mut picked: PickedInstance,
-    ) -> Result<Option<Box<Attempt>>, NoResponse> {
+    async fn begin(&mut self, picked: PickedInstance) -> Result<Option<Box<Attempt>>, NoResponse> {
         let Exchange { upstream, request, .. } = *self.exchange;
         let target = &picked.target;
         let private_pool =
             self.is_private.then(|| self.caller.private_pools.pool(upstream, target));
         let route = Route { upstream, target, client: &self.caller.addr };
-        picked.is_behind_another = target.load.silence.record_call(picked.at);
+        target.load.silence.record_call(picked.at);
         match self.open(route, private_pool.as_deref().unwrap_or(&target.pool)).await? {
             Ok(instance) => {
                 // If the instance supports only HTTP/2, it says so within a round trip.
@@ -249,10 +246,7 @@ impl Search<'_, '_> {
         let (fault, reason) = match &stop {
             Stop::Client(cause) => {
                 attempt.instance.abort(cause);
-                if waited < 2 * target.load.latency(upstream.now()) {
-                    // The client has cancelled before an answer was due.
-                    target.load.silence.withdraw_call();
-                }
+                target.load.silence.record_cancellation(waited);
                 upstream.record_no_response(&target, waited, Outcome::Neutral);
                 return Err(match cause {
                     Break::Malformed(reason) => Failure::Malformed(reason).into(),

@@ -74,6 +74,9 @@ impl Attempts {
         {
             return Ok(picked);
         }
+        if self.choice.tried.is_empty() {
+            return Err(Failure::NoInstance);
+        }
         Err(Failure::Unreachable(std::mem::take(&mut self.failed)))
     }
 

@@ -17,14 +17,18 @@ async fn wait_for_suspects(harness: &Harness, count: usize) {
     eventually(&format!("there are {count} suspects"), async || suspects() == count).await;
 }
 
-/// Returns a scene in which two requests wait at `one`, which has become suspect.
+/// Returns a scene in which three requests wait at `one`, which has become suspect. The last was sent
+/// after a pause.
 async fn with_silent_instance(
     config: UpstreamConfig,
     pair: (Wire, Wire),
     request: &str,
-) -> (Scene, [(Client, Call); 2]) {
+) -> (Scene, [(Client, Call); 3]) {
     let mut scene = Scene::new(config, pair, WITH_SPARE).await;
-    let waiting = [scene.send(request).await, scene.send(request).await];
+    let (first, second) = (scene.send(request).await, scene.send(request).await);
+    // Silence is measured by the real clock.
+    tokio::time::sleep(balance::silence::PAUSE).await;
+    let waiting = [first, second, scene.send(request).await];
     scene.harness.register("two", "127.0.0.1", scene.apps[1].addr.port(), 1).await;
     report_slow(&scene.harness, "one", true).await;
     wait_for_suspects(&scene.harness, 1).await;
@@ -32,10 +36,10 @@ async fn with_silent_instance(
 }
 
 #[tokio::test]
-async fn only_a_safe_request_behind_another_leaves_a_silent_instance() {
+async fn only_a_safe_request_that_cannot_be_running_leaves_a_silent_instance() {
     for pair in [(Http1, Http1), (Http2, Http2)] {
         for (request, expected) in [("GET /", "two"), ("DELETE /", "one")] {
-            let (mut scene, [first, (mut client, mut call)]) =
+            let (mut scene, [first, second, (mut client, mut call)]) =
                 with_silent_instance(http_config(), pair, request).await;
             let mut other = scene.connect().await;
             assert_eq!(scene.exchange(&mut other, "POST /", "200").await.0.instance, "two");
@@ -45,9 +49,10 @@ async fn only_a_safe_request_behind_another_leaves_a_silent_instance() {
             }
             assert_eq!(call.respond("200", "").await.instance, expected, "{pair:?}: {request}");
             assert_eq!(client.response().await.line, "200", "{pair:?}: {request}");
-            let (mut client, call) = first;
-            call.respond("200", "").await;
-            assert_eq!(client.response().await.line, "200", "{pair:?}: {request}");
+            for (mut client, call) in [first, second] {
+                call.respond("200", "").await;
+                assert_eq!(client.response().await.line, "200", "{pair:?}: {request}");
+            }
             assert!(!scene.has_repeated().await, "{pair:?}: {request}");
         }
     }

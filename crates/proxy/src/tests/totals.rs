@@ -133,13 +133,15 @@ async fn the_traffic_view_has_what_the_clients_saw() {
 
 #[tokio::test]
 async fn a_tcp_call_has_failed_only_if_its_client_left_without_an_answer() {
-    // An instance that only follows the close, as a syslog server does, has owed no answer.
-    for (answers, errors) in [(true, 1), (false, 0)] {
+    // An instance that promptly follows the close has owed no answer, whether it says goodbye or not.
+    let late = Duration::from_secs(1);
+    for (delay, reply, errors) in
+        [(late, "answer", 1), (Duration::ZERO, "bye", 0), (Duration::ZERO, "", 0)]
+    {
         let app = App::tcp("one", move |mut stream| async move {
             stream.read_to_end(&mut Vec::new()).await.unwrap();
-            if answers {
-                stream.write_all(b"late").await.unwrap();
-            }
+            tokio::time::sleep(delay).await;
+            stream.write_all(reply.as_bytes()).await.unwrap();
         })
         .await;
         let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
@@ -150,8 +152,9 @@ async fn a_tcp_call_has_failed_only_if_its_client_left_without_an_answer() {
         // Longer than a goodbye takes, by the real clock.
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(client);
-        let has_ended = async || row().is_some_and(|it| it.connections == 0 && it.counts.requests == 1);
+        let has_ended =
+            async || row().is_some_and(|it| it.connections == 0 && it.counts.requests == 1);
         eventually("the connection has ended", has_ended).await;
-        assert_eq!(row().unwrap().counts.errors, errors, "{answers}");
+        assert_eq!(row().unwrap().counts.errors, errors, "{reply}");
     }
 }

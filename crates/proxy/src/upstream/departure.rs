@@ -27,6 +27,7 @@ pub(crate) struct Departure {
     has_begun: AtomicBool,
     /// Its connections were opened although nobody could vouch for it, and nobody has since.
     is_guess: AtomicBool,
+    is_refuted: AtomicBool,
     deadline: watch::Sender<Option<Instant>>,
 }
 
@@ -41,6 +42,17 @@ impl Departure {
 
     pub(crate) fn set_guess(&self, is_guess: bool) {
         self.is_guess.store(is_guess, Ordering::Relaxed);
+        self.is_refuted.fetch_and(is_guess, Ordering::Relaxed);
+    }
+
+    /// Records that the app has ended with its agent. No check would tell whether what listens at its
+    /// address next is the same app, so it gets no calls until its agent is back.
+    pub(crate) fn refute(&self) {
+        self.is_refuted.store(self.is_guess(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_refuted(&self) -> bool {
+        self.is_refuted.load(Ordering::Relaxed)
     }
 
     /// Returns once the deadline has passed. It may be set or withdrawn meanwhile.
@@ -65,9 +77,13 @@ impl Departure {
 pub(crate) struct DepartedTargets(Mutex<Vec<(Weak<EndpointTarget>, Standing, Instant)>>);
 
 impl DepartedTargets {
-    pub(crate) fn add(&self, target: &Arc<EndpointTarget>) {
+    /// `eligibility` is why the target was in the set.
+    pub(crate) fn add(&self, target: &Arc<EndpointTarget>, eligibility: Eligibility) {
+        // The next review finds the real standing, unless the node is gone.
+        let was_lost = eligibility == Eligibility::AgentLost && target.departure.is_guess();
+        let standing = if was_lost { Standing::Expired } else { Standing::Healthy };
         target.departure.has_begun.store(true, Ordering::Relaxed);
-        self.0.lock().push((Arc::downgrade(target), Standing::Healthy, Instant::now()));
+        self.0.lock().push((Arc::downgrade(target), standing, Instant::now()));
     }
 
     /// Returns the load of an instance that comes back, so that its open requests still count.
@@ -99,6 +115,10 @@ impl Upstream {
             target.departure.set_guess(is_guess);
             if *last != before {
                 *since = Instant::now();
+            }
+            if *last != before || is_guess {
+                // The removal of its node says nothing about the app, so only a better instance ends it.
+                let is_guess = is_guess && (*last != Standing::Expired || self.len() > 0);
                 let deadline =
                     last.drain_time(&self.config, is_guess).map(|time| Instant::now() + time);
                 target.departure.deadline.send_modify(|current| {
@@ -154,7 +174,9 @@ pub(crate) fn standing(
     let catalog = remote.as_ref().unwrap_or(state);
     let key = InstanceKey::new(&Folded::new(node), id);
     let Some(view) = catalog.instance_view(&key) else {
-        if before == Standing::AgentStopped {
+        if before == Standing::AgentStopped
+            || before == Standing::Expired && catalog.node(node).is_none()
+        {
             return before;
         }
         // The cluster removes the node of a lost agent after a grace time. A much earlier removal is

@@ -19,6 +19,7 @@ use super::{Instances, Upstream};
 use crate::balance::{Distance, Tier};
 use crate::config;
 use crate::message::failure::Failure;
+use crate::policy::Standing;
 
 /// Each this many instances add a millisecond to the time between two rebuilds of a set.
 const INSTANCES_PER_MILLISECOND: usize = 100;
@@ -107,6 +108,9 @@ impl EndpointWatch {
             self.keep_own(instances);
         }
         if let Some(mut instances) = current {
+            self.keep_unchecked(&mut instances, |endpoint| {
+                standing(&state, &node, config, endpoint, (Standing::AgentLost, Duration::ZERO))
+            });
             instances.is_guess |= !is_synced && matches!(catalog_age, Some(CatalogAge::Last(_)));
             // They change no set.
             let silent_checks = std::mem::take(&mut instances.silent_checks);
@@ -122,6 +126,20 @@ impl EndpointWatch {
         if has_catalog {
             self.upstream
                 .review_departures(|gone, before| standing(&state, &node, config, gone, before));
+        }
+    }
+
+    /// Keeps the instances of a lost agent that has returned, until their checks have run, if there are
+    /// no others. Its return must not end the calls that its absence did not.
+    fn keep_unchecked(&self, instances: &mut Instances, standing: impl Fn(&Endpoint) -> Standing) {
+        let Some(last) = &self.last else { return };
+        if last.eligibility != Eligibility::AgentLost || !instances.endpoints.is_empty() {
+            return;
+        }
+        let unchecked = last.endpoints.iter().filter(|(_, it)| standing(it) == Standing::Unchecked);
+        instances.endpoints.extend(unchecked.cloned());
+        if !instances.endpoints.is_empty() {
+            (instances.eligibility, instances.is_guess) = (Eligibility::AgentLost, true);
         }
     }
 

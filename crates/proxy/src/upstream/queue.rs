@@ -50,10 +50,6 @@ pub(crate) struct PickedInstance {
     pub target: Arc<EndpointTarget>,
     /// The time of the pick, on the upstream's clock.
     pub at: Duration,
-    /// The instance had not answered an earlier call when it got this request.
-    pub is_behind_another: bool,
-    /// The instance is suspect, and this call is its trial.
-    is_trial: bool,
     in_flight: Option<InFlight>,
     /// Set if the upstream has `max_requests`.
     limited: Option<Arc<Upstream>>,
@@ -62,9 +58,6 @@ pub(crate) struct PickedInstance {
 impl PickedInstance {
     /// Stops counting the instance as busy.
     pub(crate) fn release(&mut self) {
-        if std::mem::take(&mut self.is_trial) {
-            self.target.load.silence.end_trial();
-        }
         match self.limited.take() {
             Some(upstream) => upstream.hand_over(self.in_flight.take()),
             None => self.in_flight = None,
@@ -191,11 +184,10 @@ impl Upstream {
             return None;
         }
         target.health.begin(now);
+        target.load.silence.record_pick(now);
         Some(Ok(Some(PickedInstance {
             target: target.clone(),
             at: now,
-            is_behind_another: false,
-            is_trial: target.load.silence.begin_trial(now),
             in_flight: Some(InFlight::new(target.load.clone())),
             limited: self.is_limited().then(|| self.clone()),
         })))
@@ -221,7 +213,7 @@ impl Upstream {
                 // A request serves as one trial at most, or trials would use up its retries.
                 let is_working = if choice.tried.is_empty() {
                     target.health.accepts(now, repeatable == Repeatable::Safe)
-                        && (keeps_session || silence.accepts(now))
+                        && (keeps_session || target.load.accepts_call(now))
                 } else {
                     !target.health.is_out(now) && (keeps_session || !silence.is_suspect())
                 };
@@ -279,7 +271,8 @@ impl Choice {
         self.preference.key.is_some() || self.pinned.is_some() || !self.tried.is_empty()
     }
 
+    /// Returns whether it is worth trying a target. One that is refuted counts as tried.
     pub(crate) fn is_untried(&self, target: &Arc<EndpointTarget>) -> bool {
-        !self.tried.iter().any(|tried| Arc::ptr_eq(tried, target))
+        !target.departure.is_refuted() && !self.tried.iter().any(|tried| Arc::ptr_eq(tried, target))
     }
 }

@@ -11,7 +11,7 @@ use remora_model::{Endpoint, nanos};
 
 use super::Upstream;
 use super::endpoint::{EndpointTarget, WeightedTarget};
-use crate::balance::silence::{self, MAX_PENALTY, Peer, Verdict};
+use crate::balance::silence::{self, PAUSE, Peer, RECENT_ANSWER, Verdict};
 use crate::balance::{LocalitySet, RecentRequests};
 use crate::policy::Outcome;
 use crate::transport::dark_host::DARK_AFTER;
@@ -20,8 +20,6 @@ use crate::transport::dark_host::DARK_AFTER;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a request that waits beside a silent check looks for a better instance.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// A peer that has answered within this time shows that the network of this host works.
-const RECENT_ANSWER: Duration = Duration::from_secs(5);
 pub(crate) const REASON: &str = "it is silent while its peers answer";
 
 /// Identifies an instance by its datacenter, node and id.
@@ -104,9 +102,9 @@ impl Upstream {
             members.into_iter().zip(verdicts).chain(spares)
         {
             if verdict == Verdict::Spared {
-                target.load.observe_at_least(now, MAX_PENALTY);
+                target.load.observe_at_least(now, PAUSE);
             }
-            if !target.load.silence.set_suspect(verdict == Verdict::Suspect, now) {
+            if !target.load.silence.set_suspect(verdict == Verdict::Suspect) {
                 continue;
             }
             let (service, instance) = (&self.label, target.address());
@@ -120,7 +118,8 @@ impl Upstream {
 
     /// Returns once a request that has waited for this instance since `sent` is better off at another
     /// one: its check is silent, it gets no new calls, and a peer answers far more quickly. Without
-    /// the last, retries would add to an overload that has silenced every check.
+    /// the last, retries would add to an overload that has silenced every check. A request that may be
+    /// running stays, because its copy would block the next instance too.
     pub(crate) async fn until_hopeless(&self, target: &EndpointTarget, sent: Duration) {
         let silence = &target.load.silence;
         loop {
@@ -130,6 +129,7 @@ impl Upstream {
             self.review_suspects(now);
             let wait = now.saturating_sub(sent);
             if silence.is_check_silent()
+                && silence.is_queued(sent)
                 && (silence.is_suspect() || target.has_departed())
                 && self.targets().iter().any(|peer| peer.load.silence.has_overtaken(wait, now))
             {

@@ -69,7 +69,10 @@ pub(super) fn review_address(change_set: &mut ChangeSet<'_>, node: &Folded, addr
 }
 
 /// Returns the node that `op` may bring back: it is lost, and `op` changes a check that says so.
-pub(super) fn may_return<'a>(change_set: &mut ChangeSet<'_>, op: &'a CatalogOp) -> Option<&'a Folded> {
+pub(super) fn may_return<'a>(
+    change_set: &mut ChangeSet<'_>,
+    op: &'a CatalogOp,
+) -> Option<&'a Folded> {
     let (node, check): (_, &str) = match op {
         CatalogOp::PutCheck { node, def, .. } => (node, &def.id),
         CatalogOp::Report { node, check, .. } => (node, check),

@@ -123,7 +123,8 @@ fn a_node_that_returns_takes_its_address_back_from_a_lost_one() {
     store.apply(at(2), fail(EDGE));
     assert!(is_admitted(&store.apply(at(3), join("next", 8, ANY))));
     let next = store.state.member_named("next").unwrap().id;
-    let ops = vec![node("next", Some(next), "10.0.0.1"), present("next"), instance("next", "db", "db")];
+    let ops =
+        vec![node("next", Some(next), "10.0.0.1"), present("next"), instance("next", "db", "db")];
     assert_eq!(store.apply(at(3), Command::Catalog(ops)), Outcome::Done);
     store.apply(at(4), fail(next));
     let is_tried = |state: &State| {
