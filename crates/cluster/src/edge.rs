@@ -9,6 +9,7 @@ pub mod exposed_ranges;
 pub mod followed_keys;
 pub mod history;
 pub mod history_file;
+mod key_transfer;
 pub mod local_node;
 pub mod login;
 mod memory_report;

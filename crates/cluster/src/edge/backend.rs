@@ -244,11 +244,11 @@ impl Edge {
 
     /// Returns once this agent has received a state, and the changes that its source had by then.
     /// The keys may still be missing.
-    pub async fn until_has_state(&self) {
+    pub(crate) async fn until_has_state(&self) {
         self.until(Edge::has_state).await;
     }
 
-    /// Like [`Edge::until_has_state`], but also waits for the keys, if this agent is to hold them.
+    /// Like `until_has_state`, but also waits for the keys, if this agent is to hold them.
     pub async fn until_synced(&self) {
         self.until(Edge::has_whole_state).await;
     }

@@ -5,8 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::{Fuse, FusedFuture as _};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Gate, Level, Repeats, TaskContext, rng, subject};
 use remora_rpc::StreamReceiver;
@@ -14,6 +16,7 @@ use remora_text::units::human_bytes;
 
 use super::Edge;
 use super::followed_keys::{self, KeyUpdate};
+use super::key_transfer::{self, KeyTransfer};
 use super::memory_report::MemoryReport;
 use super::selector::Contact;
 use super::source_review::{Reason, SourceReview};
@@ -29,11 +32,6 @@ use crate::replication::source_selection::Fitness;
 const JITTER: Duration = Duration::from_millis(150);
 /// Retry interval of an agent that does not support the cluster's feature level.
 const OUTDATED: Duration = Duration::from_secs(60);
-
-/// How long a starting edge that has the catalog tries to register its node before it fetches the
-/// keys. Their snapshot holds back all changes, and the edge must see its claim to its name. After a
-/// crash, that claim first waits for the TTL of the former process.
-const REGISTRATION_WAIT: Duration = Duration::from_secs(5);
 
 const MISSED_RESTORE: &str = "it lacks the last restore that this agent has followed. If all \
                               servers were rolled back on purpose, see `remora recover --help`";
@@ -150,7 +148,8 @@ impl ReplicationReceiver {
         let sources = self.sources.clone();
         let review = SourceReview {
             sources: &sources,
-            options: self.applier.options,
+            // The keys may have arrived by the time a successor is found.
+            options: self.applier.options.with_keys(),
             addr: source.addr,
             connect_time,
             may_leave_leader: !self.has_left_leader,
@@ -164,21 +163,26 @@ impl ReplicationReceiver {
         }
         self.record_status(&mut session, status);
         let mut better_source = pin!(review.until_better_source());
-        let gates = self.context.readiness_gates.clone();
-        // The timeout begins at the first poll, when the catalog has arrived.
-        let mut keys_due =
-            pin!(async { timeout(REGISTRATION_WAIT, gates.wait(Gate::Registered)).await });
+        let mut key_transfer = pin!(Fuse::terminated());
         let ended = loop {
             if self.applier.state().applied().index >= begun_at {
                 replica.end_catch_up();
             }
-            let has_catalog_first = self.applier.has_catalog_first();
+            if self.applier.has_catalog_first() && key_transfer.is_terminated() {
+                let applier = self.applier.for_keys();
+                key_transfer.set(key_transfer::run(&sources, source.addr, applier).boxed().fuse());
+            }
             tokio::select! {
                 step = self.step(&mut session, keys) => if let Err(error) = step {
                     break Err(error);
                 },
                 better = &mut better_source => break Ok(better),
-                _ = &mut keys_due, if has_catalog_first => break Err(StreamError::KeysDue.into()),
+                // It is pending for ever while it is terminated.
+                done = &mut key_transfer => {
+                    if let Err(error) = done.and_then(|done| self.switch_stream(&mut session, done)) {
+                        break Err(error);
+                    }
+                }
             }
         };
         // An older state is better than none.
@@ -199,6 +203,18 @@ impl ReplicationReceiver {
                 None
             }
         }
+    }
+
+    /// Continues with the stream that has brought the keys.
+    fn switch_stream(
+        &mut self,
+        session: &mut Session,
+        transfer: KeyTransfer,
+    ) -> Result<(), SourceError> {
+        session.stream = transfer.stream;
+        self.applier.take_over(transfer.applier)?;
+        self.record_status(session, transfer.status);
+        Ok(())
     }
 
     fn record_switch(&mut self, source: SocketAddr, successor: SocketAddr, reason: Reason) {
@@ -226,9 +242,6 @@ impl ReplicationReceiver {
         let Session { source, has_synced, stream, .. } = session;
         drop(stream);
         let selector = &self.sources.selector;
-        if matches!(error, SourceError::Stream(StreamError::KeysDue)) {
-            return tracing::debug!("{error}");
-        }
         if !has_synced {
             selector.record_useless_stream(source.addr);
         }

@@ -231,7 +231,11 @@ impl Sources {
         std::future::pending().await
     }
 
-    async fn read_status(&self, stream: &mut StreamReceiver) -> Result<SourceStatus, SourceError> {
+    /// Reads the first frame of a stream, with which the source accepts or rejects this agent.
+    pub async fn read_status(
+        &self,
+        stream: &mut StreamReceiver,
+    ) -> Result<SourceStatus, SourceError> {
         let status = decode_first_frame(next_frame(stream, limits::PEER_WELCOME).await?)?;
         self.check_path(&status)?;
         Ok(status)

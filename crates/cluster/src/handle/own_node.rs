@@ -1,5 +1,5 @@
 //! Chooses the state from which this agent reads its own node. `server/own_node.rs` explains why a
-//! server may have two.
+//! server may have two. A starting edge knows its node before it has its keys.
 
 use std::sync::Arc;
 

@@ -12,8 +12,8 @@
 //! part that the agent's policies and memory allow (`View`, then `ViewChanges`). Both kinds of
 //! snapshot announce their length, and arrive in `Chunk` frames.
 //!
-//! If there are many keys, an edge's first stream is a view too (`CatalogFirst`). The edge registers
-//! its node from that view, and then opens the stream of the whole state. Only that counts as its sync.
+//! If there are many keys, an edge's first stream is a view too (`CatalogFirst`). The whole state
+//! arrives on a second stream meanwhile (`edge/key_transfer.rs`), and only that counts as the sync.
 //!
 //! # Invariants
 //!
@@ -40,6 +40,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
 
 use remora_lifecycle::{memory, wipe_freed_memory};
 use remora_model::limits;
@@ -70,9 +71,6 @@ pub enum StreamError {
     /// [`Extent`]).
     #[error("the data has outgrown this agent's memory")]
     Outgrown,
-    /// The stream had only the catalog, and has served its purpose.
-    #[error("this agent has the catalog, and fetches the keys now")]
-    KeysDue,
     #[error("the source jumped from entry {from} to {to}")]
     Gap { from: u64, to: u64 },
     #[error("the source is at entry {0}, behind this agent")]
@@ -130,12 +128,21 @@ pub struct RequestOptions {
     pub max_state: u64,
     /// True if the next stream must begin with a snapshot, because the state cannot be continued.
     anew: bool,
+    /// True until an edge has its first state with all that it is to hold.
+    is_starting: bool,
 }
 
 impl RequestOptions {
     pub fn new(earlier_history: Option<FollowedHistory>, relay: bool, max_extent: Extent) -> Self {
         let max_state = memory::budget().edge_state();
-        RequestOptions { earlier_history, relay, max_extent, max_state, anew: false }
+        // The edges of a relay would drop their keys while it has only the catalog.
+        let is_starting = !relay;
+        RequestOptions { earlier_history, relay, max_extent, max_state, anew: false, is_starting }
+    }
+
+    /// Returns these options for a stream that must bring all that the agent is to hold.
+    pub fn with_keys(self) -> RequestOptions {
+        RequestOptions { is_starting: false, ..self }
     }
 
     /// Returns the request for a stream that continues from `state`.
@@ -151,8 +158,7 @@ impl RequestOptions {
             history: history.map_or(state.identity().history_mark(), |history| history.mark),
             max_state: Some(self.max_state),
             extents: Some(Extents { max: self.max_extent, held: state.extent() }),
-            // The edges of a relay would drop their keys while it has none.
-            is_starting: !state.is_bootstrapped() && !self.relay,
+            is_starting: self.is_starting,
         }
     }
 
@@ -240,9 +246,28 @@ impl StreamApplier {
         self.options.anew
     }
 
-    /// Returns whether this stream has delivered the catalog, and leaves the keys to the next one.
+    /// Returns whether this stream has delivered the catalog, and leaves the keys to another one.
     pub fn has_catalog_first(&self) -> bool {
         self.is_catalog_first && self.state().is_bootstrapped()
+    }
+
+    /// Returns an applier for the stream with the keys. No reader sees its state, so that may begin
+    /// behind this one, with a snapshot that the source shares among its receivers.
+    pub fn for_keys(&self) -> StreamApplier {
+        let (mut writer, _) = remora_replica::new(SnapshotScope::Shared);
+        writer.disable_feed();
+        writer.exclude_from_budget();
+        let earlier_history = self.options.history(self.state());
+        let options = RequestOptions { earlier_history, ..self.options.with_keys() };
+        StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
+    }
+
+    /// Installs the state of an applier from [`StreamApplier::for_keys`], and continues its stream.
+    pub fn take_over(&mut self, other: StreamApplier) -> Result<(), StreamError> {
+        let state = other.state().clone();
+        (self.arriving, self.silence, self.is_catalog_first) =
+            (other.arriving, other.silence, false);
+        self.install(state)
     }
 
     /// Returns the size in bytes of what the stream has replicated. The keys of a view are
@@ -404,6 +429,7 @@ impl StreamApplier {
         }
         self.writer.install(state);
         if !self.is_catalog_first {
+            self.options.is_starting = false;
             self.writer.replica().end_awaiting_keys();
         }
         self.comparison.begin();

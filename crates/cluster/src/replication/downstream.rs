@@ -157,10 +157,8 @@ impl<'a> Downstream<'a> {
         let can_resume =
             is_known && !request.anew && matches!(replica.feed().after(applied, 0), Fetch::Tail(_));
         let with_view = receiver.filter(|it| !extent::gets_all(&state, *it, &request, can_resume));
-        // Without a leader the receiver cannot register, which is what it would wait for.
-        let catalog_first = receiver
-            .filter(|_| has_leader)
-            .and_then(|it| Some((it, extent::catalog_first(&state, it, &request)?)));
+        let catalog_first =
+            receiver.and_then(|it| Some((it, extent::catalog_first(&state, it, &request)?)));
         // The stream lasts long, and must not keep this state in memory.
         drop(state);
         // Only now, because a first heartbeat makes the receiver drop its other candidates.

@@ -24,9 +24,8 @@ pub(super) fn catalog_first(
     let with = |extents| ReplicationRequest { extents: Some(extents), ..*request };
     let catalog = state.usage().without_keys();
     let keys = state.usage().shared().saturating_sub(catalog);
-    // Keys that only just fit would be withheld from an edge that already holds the catalog.
-    let next = with(Extents { held: Extent::Catalog, ..extents });
-    (keys > catalog.max(FEW_KEYS) && gets_all(state, receiver, &next, false))
+    let for_keys = with(Extents { held: Extent::All, ..extents });
+    (keys > catalog.max(FEW_KEYS) && gets_all(state, receiver, &for_keys, false))
         .then(|| with(Extents { max: Extent::Catalog, ..extents }))
 }
 

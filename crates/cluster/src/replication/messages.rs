@@ -142,8 +142,8 @@ pub(super) enum ReplicationFrame {
     ViewChanges(Box<ViewChanges>),
     /// The time between heartbeats from now on. Only edges with views get it.
     HeartbeatInterval(Duration),
-    /// This stream has only the catalog, although the keys fit. The receiver gets them with its next
-    /// stream. Only an edge that is starting gets it.
+    /// This stream has only the catalog, although the keys fit. The receiver opens another one for
+    /// them. Only an edge that is starting gets it.
     CatalogFirst,
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use remora_lifecycle::memory;
 use remora_model::{Folded, NodeId, ServiceDef, Source};
 use remora_state::{CatalogOp, Command, Extent, NodeDef, Outcome, Topic};
 
@@ -83,28 +84,30 @@ async fn an_edge_holds_the_keys_in_use_whatever_its_relay_holds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_starting_edge_serves_lookups_and_registers_before_many_keys_arrive() {
-    for (keys, is_catalog_first) in [(1, false), (8, true)] {
-        let world = World::new();
-        let server = world.servers(1).await.remove(0);
-        for number in 0..keys {
-            server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
-        }
-        register(&server, "db").await;
-        let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
-        until("the catalog arrives", || edge.cluster.knows_own_node()).await;
-        assert_eq!(edge.cluster.lookup_snapshot().healthy("db", None).count(), 1);
-        register_own(&edge, "web").await;
-        assert!(edge.cluster.synced_own_node().await.is_ok());
-        assert_eq!(edge.has("large/0"), !is_catalog_first, "{keys}");
-
-        // Watches and templates wait for this, so that none of them sees the state without keys.
-        assert_eq!(edge.cluster.cluster_status().synced, !is_catalog_first, "{keys}");
-        edge.cluster.until_synced().await;
-        assert!(edge.cluster.snapshot().holds_all_keys() && edge.has("large/0"));
-        server.put("later", "1").await;
-        until("changes arrive", || edge.has("later") && lists(&edge, "web")).await;
+async fn a_starting_edge_follows_the_catalog_and_registers_while_many_keys_arrive() {
+    let world = World::new();
+    let server = world.servers(1).await.remove(0);
+    for number in 0..8 {
+        server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
     }
+    // The source cannot encode the keys while all of its memory for that is taken.
+    let snapshots = &memory::budget().edge_snapshots;
+    let taken = snapshots.acquire(u64::MAX).await;
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+    assert!(edge.cluster.synced_own_node().await.is_ok());
+    register_own(&edge, "web").await;
+    register(&server, "db").await;
+    let lookups = || edge.cluster.lookup_snapshot();
+    until("the catalog is current", || lookups().healthy("db", None).count() == 1).await;
+    // Watches and templates wait for the sync, so that none of them sees a state without keys.
+    assert!(!edge.has("large/0") && !edge.cluster.cluster_status().synced);
+
+    drop(taken);
+    edge.synced().await;
+    assert!(edge.cluster.snapshot().holds_all_keys() && edge.has("large/0"));
+    server.put("later", "1").await;
+    until("changes arrive", || edge.has("later") && lists(&edge, "web")).await;
 }
 
 #[tokio::test(start_paused = true)]
