@@ -32,7 +32,8 @@ pub(super) async fn watch(
     loop {
         ticks.tick().await;
         // An edge may have chosen again when it reached its cluster.
-        if context.readiness_gates.is_open(Gate::Registered)
+        let is_registered = context.readiness_gates.is_open(Gate::Registered);
+        if is_registered
             && let Some(registered) = registered_address(&cluster).filter(|it| *it != address)
         {
             (address, has_had_it) = (registered, false);
@@ -42,7 +43,7 @@ pub(super) async fn watch(
         has_had_it |= has_it;
         let problem = if has_had_it && !has_it {
             Some(Problem::Lost)
-        } else if is_routed {
+        } else if is_routed && is_registered {
             other_source(address, &sources(&cluster)).map(Problem::OtherRoute)
         } else {
             None

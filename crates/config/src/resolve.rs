@@ -433,8 +433,9 @@ fn members(
         node: node.clone(),
         node_id: file.node_id.map(|id| id.0),
         address: advertise.ip().to_string(),
-        address_route: (advertise_setting(section, flags) == Some(&Advertise::Join))
-            .then(|| join_route::addresses(join)),
+        address_route: (bind.ip().is_unspecified()
+            && advertise_setting(section, flags) == Some(&Advertise::Join))
+        .then(|| join_route::addresses(join)),
         wan_address: section.advertise_wan,
         meta: node_meta(file, flags)?,
         presence_ttl,

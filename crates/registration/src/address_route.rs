@@ -17,14 +17,17 @@ pub(super) struct AddressRoute {
 }
 
 impl AddressRoute {
-    /// Gives the node the address that a start would choose now. `source` is the agent that this one
-    /// has reached. This happens once, so that a VPN that is down for a moment moves no instance.
-    pub(super) fn apply(self, node: &mut NodeDef, source: Option<SocketAddr>) {
-        let routed = route_source_for(&self.join).or_else(|| route_source_for(source.as_slice()));
-        let Some(address) = routed.map(|ip| ip.to_string()).filter(|new| *new != *node.address)
-        else {
+    /// Gives the node the address that a start would choose now. `server` is the one that this agent has
+    /// reached, unless that was a relay. This happens once, so that a VPN that is down for a moment
+    /// moves no instance.
+    pub(super) fn apply(self, node: &mut NodeDef, server: Option<SocketAddr>) {
+        let Ok(old) = node.address.parse::<IpAddr>() else { return };
+        let routed = route_source_for(&self.join).or_else(|| route_source_for(server.as_slice()));
+        // A name may have addresses of both IP versions, and either may have connected first.
+        let Some(new) = routed.filter(|new| *new != old && new.is_ipv4() == old.is_ipv4()) else {
             return;
         };
+        let address = new.to_string();
         tracing::info!(
             address,
             "publishing the address from which this host now reaches its cluster"

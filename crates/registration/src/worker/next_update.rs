@@ -1,6 +1,7 @@
 //! Builds the worker's next command: the repairs that a comparison with the catalog calls for, the
 //! pending rows, the results of checks, and the waiting requests.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -48,7 +49,9 @@ impl Worker {
         if let Some(route) = self.local.address_route.take()
             && cluster_status.role == Role::Edge
         {
-            route.apply(&mut self.local.node, cluster_status.upstream);
+            let state = self.cluster.own_node_snapshot();
+            let is_server = |addr: &SocketAddr| state.servers().any(|it| it.peer_addr == *addr);
+            route.apply(&mut self.local.node, cluster_status.upstream.filter(is_server));
         }
         let cluster = self.cluster.clone();
         if !cluster.holds_name() {
