@@ -136,12 +136,19 @@ pub(super) fn stage(
     Ok(Some(staged))
 }
 
-/// Gives an existing file the `required` owner, and takes the permissions from it that the required
-/// mode lacks. None are added, because the file may hold an older text with other secrets.
+/// Takes the permissions from an existing file that the required mode lacks. It may hold an older text
+/// with other secrets, so it gets another owner or group only if everybody could read it.
 pub(super) fn restrict(destination: &Path, required: RequiredAttributes) -> Result<(), WriteError> {
     let Some(old) = fs::metadata(destination).ok().filter(fs::Metadata::is_file) else {
         return Ok(());
     };
+    let Owner { user, group } = required.owner;
+    let keeps_owner =
+        user.is_none_or(|it| it == old.uid()) && group.is_none_or(|it| it == old.gid());
+    if !keeps_owner && old.mode() & attributes::OTHERS_READ == 0 {
+        // The new mode with the old owner might lock the app out.
+        return Ok(());
+    }
     set_owner(destination, required.owner)?;
     required.mode.map_or(Ok(()), |mode| set_mode(destination, old.mode() & mode))
 }

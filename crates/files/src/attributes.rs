@@ -29,7 +29,7 @@ const FLAGS: IFlags = IFlags::NODUMP
     .union(IFlags::SYNC)
     .union(IFlags::COMPRESSED)
     .union(IFlags::NOCOW);
-const OTHERS_READ: u32 = 0o004;
+pub(super) const OTHERS_READ: u32 = 0o004;
 const GROUP_READS: u32 = 0o040;
 const OWNER_READS: u32 = 0o400;
 
