@@ -51,8 +51,8 @@ struct LastRender {
     freshness: Freshness,
     /// `Progress::writes` after the last write of this file. The maximum until that is known.
     last_write: u64,
-    /// What the file had when the app was last known to have all of it.
-    taken: Position,
+    /// What the file had, and which files it was made from, when the app was last known to have all of it.
+    taken: (Position, ReadFiles),
 }
 
 impl LastRender {
@@ -61,7 +61,8 @@ impl LastRender {
     fn advance_app(&mut self, now: Position, app: &AppInputs) -> bool {
         let has_last_write = self.last_write <= app.writes;
         if has_last_write {
-            self.taken = self.freshness.progress(now).0.live;
+            let (progress, files) = self.freshness.progress(now);
+            self.taken = (progress.live, files);
         }
         has_last_write
     }
@@ -89,7 +90,7 @@ impl Renders {
         {
             let mut last = render.last.lock();
             // An edited template moves no position, so what the app had of the old one must not count.
-            (last.freshness, last.taken) = (freshness, Position::default());
+            (last.freshness, last.taken) = (freshness, Default::default());
         }
         render
     }
@@ -196,11 +197,13 @@ impl Render {
         app: Option<&AppInputs>,
     ) -> (FileProgress, ReadFiles) {
         let mut last = self.last.lock();
-        let (mut progress, files) = last.freshness.progress(now);
+        let (mut progress, mut files) = last.freshness.progress(now);
         if let Some(app) = app
             && !last.advance_app(now, app)
         {
-            app.hold_back(&mut progress, last.taken);
+            let (position, sources) = &last.taken;
+            app.hold_back(&mut progress, *position);
+            files = sources.clone().merged_with(&files);
         }
         let earlier_reads = last.stall.as_ref().map(|stall| stall.earlier_reads.as_ref());
         if matches!(earlier_reads, Some(None)) {
