@@ -8,6 +8,7 @@
 //!   client may have cancelled all of its calls.
 //! * It counts the streams that it has reset itself, which includes late frames of cancelled ones.
 
+use remora_lifecycle::memory;
 use remora_model::limits::{self, HTTP2_STREAMS};
 
 /// What h2 charges for an unread DATA frame without a payload.
@@ -54,10 +55,12 @@ impl Http2Limits {
     pub const PROXY_INSTANCE: Http2Limits =
         Http2Limits { header_bytes: limits::PROXY_HTTP2_HEADERS, ..Http2Limits::PROXY_CLIENT };
 
-    /// Returns a budget for unread frames that only flow control limits. hyper cannot pass it to h2.
+    /// Returns a budget for unread frames that only flow control and the agent's memory limit. A frame
+    /// costs about what h2 charges, and a closed connection is better than a killed agent. hyper cannot
+    /// pass the budget to h2.
     fn frame_budget(self) -> usize {
         let budget = u64::from(self.connection_window) / SMALL_FRAME * FRAME_CHARGE;
-        usize::try_from(budget).unwrap_or(usize::MAX)
+        usize::try_from(budget).unwrap_or(usize::MAX).min(memory::budget().limit() / 8)
     }
 
     pub fn h2_server(self) -> h2::server::Builder {
