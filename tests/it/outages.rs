@@ -66,6 +66,21 @@ fn no_command_reports_a_pending_change_as_done() {
     assert!(printed.contains(r#""db""#), "{printed}");
 }
 
+#[test]
+fn a_command_waits_for_a_pending_change_through_a_short_outage() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    server.pause();
+    thread::scope(|scope| {
+        scope.spawn(|| run_ok(&edge, "remora register --name web --port 80"));
+        wait_until("the change is pending", || {
+            edge.client().get("/status").unwrap().text().contains("pending")
+        });
+        server.resume();
+    });
+    assert_eq!(server.client().get("/v1/catalog/service/web").unwrap().json()[0]["Node"], "edge");
+}
+
 /// Starts an edge with a data directory, and waits until it has stored its catalog.
 fn start_edge_with_disk(server: &Agent, dir: &Path) -> Agent {
     let spec = AgentSpec::edge("edge", vec![server.spec.loopback.peer()]);

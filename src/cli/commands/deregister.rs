@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use http::StatusCode;
 use serde_json::json;
 
-use remora_client::{Client, Delivery, Error, Placement};
+use remora_client::{Client, Error, Placement};
 use remora_config::Definition;
 use remora_text::printable;
 use remora_text::units::count;
@@ -98,7 +98,8 @@ async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<Option<Str
     }
     let instances = local_catalog::instances(api).await;
     let checks = local_catalog::count_checks(api, id).await;
-    if api.deregister_service(id).await.map_err(|error| explain(error, id))? == Delivery::Pending {
+    let delivery = api.deregister_service(id).await.map_err(|error| explain(error, id))?;
+    if !local_catalog::is_delivered(api, delivery).await {
         return Ok(None);
     }
     let detail = match &location {

@@ -5,7 +5,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 use remora_admin_api::AgentStatus;
-use remora_client::{Check, Client, Consistency, Delivery, Visibility, is_maintenance};
+use remora_client::{Check, Client, Consistency, Visibility, is_maintenance};
 use remora_lifecycle::subject::PENDING;
 use remora_model::CheckDef;
 use remora_text::printable;
@@ -123,9 +123,9 @@ fn on_other_node(id: &str, node: &str) -> CliError {
 async fn switch(api: &Client, node: &str, args: &Args) -> Result {
     let switched = api.set_maintenance(args.service.as_deref(), args.enable, &args.reason).await;
     let error = match switched {
-        Ok(Delivery::Done) => return Ok(()),
-        Ok(Delivery::Pending) if args.enable => return Err(CliError::pending("the maintenance")),
-        Ok(Delivery::Pending) => return Err(CliError::pending("the end of the maintenance")),
+        Ok(delivery) if local_catalog::is_delivered(api, delivery).await => return Ok(()),
+        Ok(_) if args.enable => return Err(CliError::pending("the maintenance")),
+        Ok(_) => return Err(CliError::pending("the end of the maintenance")),
         Err(error) => error,
     };
     let Some(id) = args.service.as_ref().filter(|_| error.status().is_some()) else {
