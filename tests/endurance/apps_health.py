@@ -59,12 +59,12 @@ class Scene:
         kind = "tcp" if protocol == "tcp" else "http"
         upstream = {"service": "app", "listen": listen, "protocol": kind}
         if has_fallback:
-            upstream["fallback"] = ["spare"]
+            upstream["fallback"] = [{"service": "spare"}]
             self.callees[-1].config["services"][0]["name"] = "spare"
             self.callees[0].config["services"][0]["checks"][0]["timeout"] = "1s"
         self.caller.config["upstreams"] = [upstream]
         start_all([*self.callees, self.caller])
-        wait_until("the upstream has all instances", lambda: self.count_instances("ok") == count)
+        wait_until("the upstream has all instances", lambda: self.count_instances("ok", "fallback") == count)
 
     def start_instance(self, edge):
         site = self.site
@@ -82,8 +82,8 @@ class Scene:
         edge.config["services"] = [{"name": "app", "port": PORT, "checks": [check]}]
         return instance.start()
 
-    def count_instances(self, state):
-        return sum(row["state"] == state for row in self.caller.status()["upstreams"])
+    def count_instances(self, *states):
+        return sum(row["state"] in states for row in self.caller.status()["upstreams"])
 
     def start_workers(self):
         for _ in range(WORKERS):
@@ -197,12 +197,13 @@ def deadlock_among_long_polls(scene):
     scene.set_modes(*["long-polls"] * 3)
     scene.observe_calls(DETECTION + WINDOW)
     scene.set_modes("deadlocked")
-    scene.observe_calls(DETECTION)
-    calls = scene.observe_calls(WINDOW)
+    scene.observe_calls(2 * (DETECTION + WINDOW))
+    calls = list(scene.calls)
     scene.observe_calls(apps_protocols.LONG_POLL + 1)
-    require(len(calls) > WORKERS, f"the caller has made only {len(calls)} calls")
-    stuck = [call for call in calls if call.ended is None or call.error]
-    require(len(stuck) <= 1, f"the sick instance still gets calls: {stuck}")
+    require_no_error(calls)
+    # It gets three, and may get more while a long poll has just made its peers seem slow.
+    stuck = sum(call.ended is None for call in calls)
+    require(stuck <= WORKERS - 2, f"the sick instance has taken {stuck} workers")
 
 
 def use_fallback(scene):

@@ -62,38 +62,31 @@ fn a_lost_agents_port_gets_no_calls_once_it_has_refused_one() {
     assert_eq!(call(), 502);
     let _stranger = App::start("mail", ip, 8080);
     assert_eq!(call(), 503);
+    assert_eq!(caller.client().get("/status").unwrap().json()["upstreams"][0]["state"], "ejected");
     callee.launch_again();
     wait_until("the agent vouches for the port again", || call() == 200);
 }
 
 #[test]
-fn the_return_of_a_lost_agent_ends_no_calls_before_its_check_has_run() {
+fn a_lost_agents_instance_that_another_has_replaced_is_not_tried_again() {
     let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
     let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
-    let (ip, dir) = (spec.loopback.0, tempfile::tempdir().unwrap());
-    let _app = App::start("db", ip, 8080);
-    let hold = dir.path().join("hold");
-    let probe = format!("while test -e {}; do sleep 0.1; done", hold.display());
-    let check = json!({ "exec": ["sh", "-c", probe], "interval": "1s", "timeout": "5m" });
-    let service =
-        format!("services: [{{ name: db, address: {ip}, port: 8080, checks: [{check}] }}]");
+    let (old_ip, new_ip) = (spec.loopback.0, server.spec.loopback.0);
+    let _apps = [App::start("old", old_ip, 8080), App::start("new", new_ip, 8080)];
+    let service = format!("services: [{{ name: db, address: {old_ip}, port: 8080 }}]");
     let mut callee = Agent::start(spec.with(&service));
     let caller = Agent::start(spec_of_caller(&server, "http"));
     let upstream = Client::new(&format!("{}:9000", caller.spec.loopback.0));
-    let call = || upstream.get("/who").unwrap().status;
-    wait_until("the instance is healthy", || call() == 200);
+    let call = || upstream.get("/who").unwrap();
     callee.kill();
     caller.wait_for_log("tries those whose agents are lost");
 
-    std::fs::write(&hold, "").unwrap();
-    callee.launch_again();
-    wait_until("the caller sees the agent, and a check without a result", || {
-        let checks = caller.client().get("/v1/health/node/callee?stale").unwrap().json();
-        let statuses = checks.as_array().unwrap().iter().map(|check| &check["Status"]);
-        statuses.eq([&json!("passing"), &json!("critical")])
-    });
-    assert_eq!(call(), 200);
-    std::fs::remove_file(&hold).unwrap();
+    let service = json!({ "Service": "db", "Port": 8080 });
+    register(&server, &json!({ "Node": "new", "Address": new_ip, "Service": service }));
+    wait_until("the new primary gets the calls", || call().text().contains("new"));
+    let removal = json!({ "Node": "new" }).to_string();
+    assert_eq!(server.client().put("/v1/catalog/deregister", removal).unwrap().status, 200);
+    wait_until("no instance gets calls", || call().status == 503);
 }
 
 #[test]

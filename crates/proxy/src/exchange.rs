@@ -22,6 +22,7 @@ use crate::message::head::{Request, Response, ResponseContext, Version};
 use crate::message::repeatable::Repeatable;
 use crate::message::{Break, Client, Frame, Peer, grpc};
 use crate::policy::{Fault, Outcome, Stage};
+use crate::transport::dark_host::HostWatch;
 use crate::transport::idle_timeout::Timer;
 use crate::upstream::Upstream;
 use crate::upstream::pool::Pool;
@@ -87,6 +88,7 @@ pub(crate) struct Attempt {
     closing: Option<BoxFuture<'static, Fault>>,
     /// When to ask the kernel whether the instance's host has acknowledged the request.
     host_check: Option<Instant>,
+    host_watch: HostWatch,
     /// When the response began, on the upstream's clock, and how long the instance took for it.
     pub responded: (Duration, Duration),
 }
@@ -145,6 +147,7 @@ impl Attempt {
             may_have_unread_body: false,
             closing: None,
             host_check: None,
+            host_watch: HostWatch::default(),
             responded: Default::default(),
         }
     }

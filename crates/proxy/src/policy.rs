@@ -236,7 +236,7 @@ pub(crate) enum Standing {
     Healthy,
     /// One of its checks fails.
     Failing,
-    /// A check has no result yet, as after the return of its agent.
+    /// A check has not passed since the return of its agent, and may have no result yet.
     Unchecked,
     /// Its checks have only timed out.
     TimedOut,

@@ -7,8 +7,8 @@
 //! * **With the peers.** One of them must answer. If all are silent alike, the cause is load, and to
 //!   move it would only make that worse.
 //!
-//! Until that verdict, which takes long in a service that has slow calls, the silence counts as the
-//! endpoint's latency. The default policy then prefers its peers, but nothing is reported.
+//! That verdict takes long in a service that has slow calls. So a silence also counts as the
+//! endpoint's latency, with or without a verdict, and the default policy prefers its peers.
 //!
 //! Any answer ends the silence. The calls that still wait are thus the trials of a silent endpoint,
 //! and it gets a further one only rarely, because each may block a worker of the caller.
@@ -31,14 +31,15 @@ const MIN_UNANSWERED: u32 = 3;
 const MAX_SLOW_SHARE: f64 = 0.01;
 /// A peer with this many errors in a row does not count as answering.
 const MAX_ERRORS: u32 = 3;
-/// How long an endpoint is avoided after two unanswered calls.
+/// How long an endpoint is avoided after two unanswered calls. A shorter wait shows nothing.
 pub const PAUSE: Duration = Duration::from_millis(500);
 /// The most latency that a silence counts as. The endpoints of a protocol without answers, such as
 /// syslog, soon all have it.
 const MAX_PENALTY: Duration = Duration::from_secs(10);
-/// The time from one call at a silent endpoint to the next, if none is open there and if one is.
+/// The shortest time from one call at a silent endpoint to the next.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
-const OPEN_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
+/// The same if its check is silent too, whose next answer would show a recovery for free.
+const CHECKED_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
 /// A peer that has answered within this time works, whatever its check says.
 pub const RECENT_ANSWER: Duration = Duration::from_secs(5);
 
@@ -85,7 +86,7 @@ impl Silence {
 
     /// Takes back a call that its client has cancelled after `waited`, unless an answer was overdue.
     pub fn record_cancellation(&self, waited: Duration) {
-        if nanos(waited) / 2 < self.answer_time.load(Relaxed) {
+        if waited < PAUSE && nanos(waited) < self.answer_time.load(Relaxed) {
             self.withdraw_call();
         }
     }
@@ -132,8 +133,13 @@ impl Silence {
 
     /// Returns whether an endpoint that is silent, and has `open` calls, gets one more.
     pub(super) fn is_trial_due(&self, now: Duration, open: u32) -> bool {
-        let interval = if open > 0 { OPEN_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
-        age(now, &self.picked_at) >= interval
+        let pause = age(now, &self.picked_at);
+        if open == 0 {
+            return pause >= TRIAL_INTERVAL;
+        }
+        let min = if self.is_check_silent() { CHECKED_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
+        // A client without a timeout loses a worker to each trial for good, so they grow rare.
+        pause >= min && pause >= age(now, &self.first_sent) * 3 / 4
     }
 
     pub fn has_answered_within(&self, time: Duration, now: Duration) -> bool {
@@ -205,7 +211,8 @@ pub fn judge(
     let witnesses = peers
         .iter()
         .filter(|peer| !peer.is_ejected && peer.silence.errors.load(Relaxed) < MAX_ERRORS)
-        .map(|peer| peer.silence);
+        .map(|peer| peer.silence)
+        .filter(|silence| silence.of_calls(now).is_none());
     let quickest = |is_witness: &dyn Fn(&Silence) -> bool| {
         let times = witnesses.clone().filter(|it| is_witness(it)).map(|it| it.slowness(now));
         times.min().unwrap_or(Duration::MAX)
@@ -213,9 +220,12 @@ pub fn judge(
     // If every health endpoint is slow, a silent check says nothing, but the calls still do.
     let quickest_checked = quickest(&|it| !it.is_check_silent());
     let quickest = quickest_checked.min(quickest(&|it| it.has_answered_within(RECENT_ANSWER, now)));
-    let is_unusual =
-        |time: Duration| quickest < time / 2 && share_slower_than(time / 2) < MAX_SLOW_SHARE;
     let is_silent = |silence: &Silence| {
+        // Slow answers of its peers do not end the suspicion of an endpoint that has not answered.
+        let is_unusual = |time: Duration| {
+            quickest < time / 2
+                && (silence.is_suspect() || share_slower_than(time / 2) < MAX_SLOW_SHARE)
+        };
         // An app whose health endpoint alone is slow keeps its calls.
         let wait = silence.wait(now);
         silence.is_check_silent() && wait >= MIN_SILENCE && quickest_checked < wait / 2
@@ -256,6 +266,11 @@ mod tests {
             "failing" => (0..3).for_each(|_| silence.record_error()),
             "paused" => send(8, 1000),
             "hung" => send(3, 2000),
+            "long-hung" => send(3, 20_000),
+            "suspect" => {
+                send(3, 2000);
+                silence.set_suspect(true);
+            }
             "one" => send(1, 10_000),
             "two" => send(2, 10_000),
             other => panic!("{other}"),
@@ -276,7 +291,9 @@ mod tests {
             ("hung hung quick quick", 0.001, "SS.."),
             ("hung ejected quick", 0.001, "S.."),
             ("hung ejected ejected quick", 0.001, "s..."),
+            ("suspect quick quick", 0.5, "S.."),
             // All must keep their traffic.
+            ("long-hung hung", 0.001, ".."),
             ("hung hung hung", 0.001, "..."),
             ("hung hung one", 0.001, "..."),
             ("hung hung late", 0.001, "..."),
@@ -315,7 +332,11 @@ mod tests {
         silence.record_pick(NOW);
         let is_due =
             |(seconds, open)| silence.is_trial_due(NOW + Duration::from_secs(seconds), open);
-        assert_eq!([(9, 0), (10, 0), (59, 3), (60, 3)].map(is_due), [false, true, false, true]);
+        assert_eq!([(9, 0), (10, 0), (9, 3), (10, 3)].map(is_due), [false, true, false, true]);
+        silence.set_check_silent(true);
+        assert_eq!([(59, 3), (60, 3)].map(is_due), [false, true]);
+        silence.record_pick(NOW + Duration::from_secs(60));
+        assert_eq!([(70, 0), (240, 4), (250, 4)].map(is_due), [true, false, true]);
     }
 
     #[test]
@@ -362,10 +383,10 @@ mod tests {
         send(0);
         assert_eq!([400, 600].map(penalty), [400, 0]);
         send(600);
-        assert_eq!([700, 5000, 60_000, 60_600].map(penalty), [700, 5000, 10_000, 0]);
-        send(60_600);
-        assert_eq!(penalty(60_700), 10_000);
+        assert_eq!([700, 5000, 10_500, 10_600].map(penalty), [700, 5000, 10_000, 0]);
+        send(10_600);
+        assert_eq!([40_000, 43_000].map(penalty), [10_000, 0]);
         silence.record_life();
-        assert_eq!(penalty(60_700), 0);
+        assert_eq!(penalty(40_000), 0);
     }
 }

@@ -118,7 +118,8 @@ impl Exchange<'_> {
         let count = peer.socket.stream.tcp().map_or(0, retransmissions);
         let interval = if count > 0 { DOUBTFUL_HOST_INTERVAL } else { HOST_INTERVAL };
         attempt.host_check = Some(Instant::now() + interval);
-        if !self.upstream.is_host_dark(&attempt.picked.target, count) {
+        let has_working_peer = || self.upstream.has_working_peer(&attempt.picked.target);
+        if !attempt.host_watch.is_dark(count, has_working_peer) {
             return Ok(());
         }
         // Otherwise the kernel would still deliver the request after its failure.

@@ -91,12 +91,20 @@ impl Tunnel {
                 if has_moved_down {
                     turns.instance_spoke(now);
                 }
-                if down.end.is_some() {
+                if let Some(end) = &down.end {
+                    // The verdict on a new connection counts its reset.
+                    if *end != Break::Closed && !is_unproven {
+                        turns.instance_reset(upstream.now());
+                    }
                     turns.instance_closed();
                 } else if up.end.is_some() && turns.client_closed(|| upstream.now()) {
                     let deadline =
                         *close_deadline.get_or_insert_with(|| Instant::now() + timeouts.connect);
-                    if up.end != Some(Break::Closed) || timer.poll_past(cx, deadline).is_ready() {
+                    let is_reset = up.end != Some(Break::Closed);
+                    if is_reset && down.has_data {
+                        // A client that only writes closes like that, with TLS's tickets unread.
+                        turns.count_if_suspect();
+                    } else if is_reset || timer.poll_past(cx, deadline).is_ready() {
                         turns.count_if_given_up();
                     }
                 }

@@ -96,12 +96,32 @@ impl<'t> Turns<'t> {
         }
     }
 
-    /// An instance that follows the close of its client has owed it nothing.
+    /// Even a deadlocked app may follow the close of a client that has given up, so that is no sign of life.
     pub(super) fn instance_closed(&mut self) {
-        if self.waiting_since.take().is_some() {
+        let has_given_up = matches!(self.client, ClientState::MayHaveGivenUp(_));
+        if self.waiting_since.take().is_some() && !has_given_up {
             self.target.load.silence.record_life();
         }
+        self.count_if_suspect();
+    }
+
+    /// Ends a connection that does not show whether an answer was due. The instance's other calls do.
+    pub(super) fn count_if_suspect(&mut self) {
+        if self.target.load.silence.is_suspect() {
+            self.count_if_given_up();
+        }
         self.client = ClientState::Closed;
+    }
+
+    /// Counts the connection as failed if the instance has reset it while its client waited for an answer.
+    pub(super) fn instance_reset(&mut self, now: Duration) {
+        let has_waited = now >= self.client_spoke_at + GOODBYE_TIME;
+        if self.waiting_since.is_some() && self.client == ClientState::Open && has_waited {
+            self.upstream
+                .meter
+                .recent
+                .failed(now, &"an instance reset the connection without an answer");
+        }
     }
 
     /// Returns true if the client may have given up, which the instance has yet to show.

@@ -254,8 +254,11 @@ impl Search<'_, '_> {
                 });
             }
             Stop::Instance(cause) => {
-                // A definite answer is no silence. The ejection decides about it.
-                target.load.silence.record_life();
+                // A definite answer is no silence, and the ejection decides about it. But even a
+                // deadlocked app may follow the close of its client.
+                if !exchange.has_passed_close() {
+                    target.load.silence.record_life();
+                }
                 (exchange.fault(attempt, cause), cause.to_string())
             }
             Stop::Expired(fault) => (*fault, fault.description().to_owned()),

@@ -158,3 +158,23 @@ async fn a_tcp_call_has_failed_only_if_its_client_left_without_an_answer() {
         assert_eq!(row().unwrap().counts.errors, errors, "{reply}");
     }
 }
+
+#[tokio::test]
+async fn a_reset_is_an_error_only_if_the_client_waits_for_an_answer() {
+    for (request, errors) in [("query", 1), ("", 0)] {
+        let app = App::tcp("one", move |mut stream| async move {
+            stream.write_all(b"!").await.unwrap();
+            stream.read_exact(&mut vec![0; request.len()]).await.unwrap();
+            // Longer than a goodbye takes, by the real clock.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            stream.set_zero_linger().unwrap();
+        })
+        .await;
+        let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.read_u8().await.unwrap();
+        client.write_all(request.as_bytes()).await.unwrap();
+        assert!(is_reset(&mut client).await);
+        assert_eq!(harness.proxy.calls(&|_| false)[0].counts.errors, errors, "{request}");
+    }
+}

@@ -206,7 +206,10 @@ pub(crate) fn standing(
         Standing::TimedOut
     } else if view.health() != Health::Critical {
         Standing::Healthy
-    } else if failing().all(|check| check.output.is_empty()) {
+    } else if matches!(
+        before,
+        Standing::AgentLost | Standing::AgentStopped | Standing::Expired | Standing::Unchecked
+    ) {
         Standing::Unchecked
     } else {
         Standing::Failing

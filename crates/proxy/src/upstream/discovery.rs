@@ -1,5 +1,6 @@
 //! Keeps an upstream's endpoint set in line with the catalog.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +15,11 @@ use remora_state::{NotHeld, State, Topic, Unavailable};
 use super::departure::standing;
 use super::eligibility::{Eligibility, has_silent_check, select};
 use super::starter::UpstreamStarter;
-use super::suspects::instance_id;
+use super::suspects::{InstanceId, instance_id};
 use super::{Instances, Upstream};
 use crate::balance::{Distance, Tier};
 use crate::config;
 use crate::message::failure::Failure;
-use crate::policy::Standing;
 
 /// Each this many instances add a millisecond to the time between two rebuilds of a set.
 const INSTANCES_PER_MILLISECOND: usize = 100;
@@ -47,6 +47,8 @@ pub(crate) struct EndpointWatch {
     starter: UpstreamStarter,
     watch: Watch,
     last: Option<Instances>,
+    /// The instances of the last set that was not empty.
+    last_used: Vec<InstanceId>,
     /// The instances of this node when the agent began to stop its app.
     own: Option<Vec<(Tier, Endpoint)>>,
 }
@@ -60,7 +62,14 @@ impl EndpointWatch {
             let local = Topic::Service(Folded::new(&target.service));
             local.clone().in_datacenter(target.datacenter.as_deref()).into_iter().chain([local])
         }));
-        let mut endpoint_watch = EndpointWatch { upstream, starter, watch, last: None, own: None };
+        let mut endpoint_watch = EndpointWatch {
+            upstream,
+            starter,
+            watch,
+            last: None,
+            last_used: Vec::new(),
+            own: None,
+        };
         endpoint_watch.refresh();
         endpoint_watch
     }
@@ -108,9 +117,7 @@ impl EndpointWatch {
             self.keep_own(instances);
         }
         if let Some(mut instances) = current {
-            self.keep_unchecked(&mut instances, |endpoint| {
-                standing(&state, &node, config, endpoint, (Standing::AgentLost, Duration::ZERO))
-            });
+            self.drop_replaced(&mut instances);
             instances.is_guess |= !is_synced && matches!(catalog_age, Some(CatalogAge::Last(_)));
             // They change no set.
             let silent_checks = std::mem::take(&mut instances.silent_checks);
@@ -129,17 +136,20 @@ impl EndpointWatch {
         }
     }
 
-    /// Keeps the instances of a lost agent that has returned, until their checks have run, if there are
-    /// no others. Its return must not end the calls that its absence did not.
-    fn keep_unchecked(&self, instances: &mut Instances, standing: impl Fn(&Endpoint) -> Standing) {
-        let Some(last) = &self.last else { return };
-        if last.eligibility != Eligibility::AgentLost || !instances.endpoints.is_empty() {
-            return;
+    /// Drops the instances of lost agents that others have replaced. After a failover, the former
+    /// primary must get no writes while the new one is briefly away.
+    fn drop_replaced(&mut self, instances: &mut Instances) {
+        if instances.eligibility == Eligibility::AgentLost && !self.last_used.is_empty() {
+            let used = BTreeSet::from_iter(self.last_used.iter());
+            instances
+                .endpoints
+                .retain(|(tier, it)| tier.is_stale || used.contains(&instance_id(it)));
+            if instances.endpoints.is_empty() {
+                (instances.eligibility, instances.is_guess) = Default::default();
+            }
         }
-        let unchecked = last.endpoints.iter().filter(|(_, it)| standing(it) == Standing::Unchecked);
-        instances.endpoints.extend(unchecked.cloned());
         if !instances.endpoints.is_empty() {
-            (instances.eligibility, instances.is_guess) = (Eligibility::AgentLost, true);
+            self.last_used = instances.endpoints.iter().map(|(_, it)| instance_id(it)).collect();
         }
     }
 

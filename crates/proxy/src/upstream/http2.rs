@@ -29,7 +29,7 @@ use super::versions::Versions;
 use crate::message::Break;
 use crate::policy::Outcome;
 use crate::transport::connect::{Alpn, ClientAddr, ConnectError};
-use crate::transport::dark_host::retransmissions;
+use crate::transport::dark_host::{HostWatch, retransmissions};
 use crate::transport::stream::Stream;
 use keepalive::{Action, Keepalive, TICK};
 use traffic::{FrameCounter, Traffic};
@@ -224,6 +224,7 @@ struct Driver {
     connection: Option<client::Connection<remora_net::Connection>>,
     /// A second descriptor of a TCP connection, because h2 hides the first.
     socket: Option<Socket>,
+    host_watch: HostWatch,
     pings: Option<PingPong>,
     keepalive: Keepalive,
     ticks: Interval,
@@ -251,6 +252,7 @@ impl Driver {
             pings: connection.ping_pong(),
             connection: Some(connection),
             socket,
+            host_watch: HostWatch::default(),
             keepalive: Keepalive::new(opener.upstream.config.timeouts.response, is_expected),
             ticks,
             traffic: opener.traffic.clone(),
@@ -281,7 +283,9 @@ impl Driver {
     fn check_host(&mut self) {
         if let Some(socket) = &self.socket
             && let Some((upstream, target)) = self.upstream.upgrade().zip(self.target.upgrade())
-            && upstream.is_host_dark(&target, retransmissions(socket))
+            && self
+                .host_watch
+                .is_dark(retransmissions(socket), || upstream.has_working_peer(&target))
         {
             // Otherwise the kernel would still deliver the requests after their failure.
             let _ = socket.set_linger(Some(Duration::ZERO));

@@ -133,11 +133,10 @@ impl Upstream {
         }
     }
 
-    /// Gives a client without a session a cookie whose instance has capacity, if it finds one.
+    /// Gives a client without a session a cookie whose instance has capacity and is not suspect, if it
+    /// finds one.
     pub(crate) fn place_new_session(&self, key: &mut HashKey) {
-        let (HashOn::Cookie(name), Some(_), true) =
-            (&self.config.hash_on, &key.set_cookie, self.is_limited())
-        else {
+        let (HashOn::Cookie(name), Some(_)) = (&self.config.hash_on, &key.set_cookie) else {
             return;
         };
         let Ok(set) = self.set() else { return };
@@ -145,7 +144,8 @@ impl Upstream {
             let preference = Preference { key: key.hash, ..Preference::default() };
             let choice = Choice { preference, ..Choice::default() };
             let target = set.as_deref().and_then(|set| self.choose(set, &choice, self.now()));
-            if target.is_none_or(|target| self.is_free(target)) {
+            if target.is_none_or(|target| self.is_free(target) && !target.load.silence.is_suspect())
+            {
                 return;
             }
             *key = HashKey::generate(name, rand::random());

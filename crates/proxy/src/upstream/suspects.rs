@@ -14,7 +14,6 @@ use super::endpoint::{EndpointTarget, WeightedTarget};
 use crate::balance::silence::{self, PAUSE, Peer, RECENT_ANSWER, Verdict};
 use crate::balance::{LocalitySet, RecentRequests};
 use crate::policy::Outcome;
-use crate::transport::dark_host::DARK_AFTER;
 
 /// A review visits every instance, so the picks of this period share one.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
@@ -138,13 +137,9 @@ impl Upstream {
         }
     }
 
-    /// Returns whether an instance's host has gone dark, given the `retransmissions` of a connection
-    /// to it. Another instance must work, or the silence may be that of the agent's own link.
-    pub(crate) fn is_host_dark(&self, target: &EndpointTarget, retransmissions: u8) -> bool {
-        retransmissions >= DARK_AFTER && self.has_working_peer(target)
-    }
-
-    fn has_working_peer(&self, target: &EndpointTarget) -> bool {
+    /// Returns whether another instance works, so that this one's silence on the network is not that
+    /// of the agent's own link.
+    pub(crate) fn has_working_peer(&self, target: &EndpointTarget) -> bool {
         let now = self.now();
         self.targets().iter().filter(|peer| peer.address() != target.address()).any(|peer| {
             target.has_departed() || peer.load.silence.has_answered_within(RECENT_ANSWER, now)
