@@ -4,7 +4,7 @@
 #   docker build -t remora .
 
 # The image with the Rust compiler. Override it if your registry has another name for it.
-ARG RUST=rust:1.95-bookworm
+ARG RUST=rust:1.100-bookworm
 
 FROM ${RUST} AS build
 WORKDIR /src

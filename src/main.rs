@@ -1,11 +1,13 @@
 //! The `remora` binary. All logic is in the library, so that tests and tools can use it.
 
-use remora::allocator::{Allocator, data_limit};
+use mimalloc::MiMalloc;
+
+use remora::allocator::data_limit;
 use remora_lifecycle::WipingAllocator;
 use remora_lifecycle::process::keeper;
 
 #[global_allocator]
-static ALLOCATOR: WipingAllocator<Allocator> = WipingAllocator(Allocator);
+static ALLOCATOR: WipingAllocator<MiMalloc> = WipingAllocator(MiMalloc);
 
 #[expect(unsafe_code, reason = "Rust's runtime allocates before it calls `main`")]
 #[used]

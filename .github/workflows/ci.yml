@@ -16,7 +16,7 @@ jobs:
     # The scripts use Debian's packages. The system tests create network namespaces and mounts, and
     # leave orphans for an init process to reap.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

@@ -48,7 +48,7 @@ fn load_snapshot(input: &[u8]) -> Option<()> {
         push_section(&mut snapshot, *kind, rows);
         count += 1;
     }
-    push_section(&mut snapshot, END_SECTION, &postcard::to_stdvec(&count).unwrap());
+    push_section(&mut snapshot, END_SECTION, &postcard::to_vec(&count).unwrap());
     check_reload(&State::decode(&snapshot, SnapshotScope::Server).ok()?);
     Some(())
 }

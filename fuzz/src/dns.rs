@@ -117,7 +117,7 @@ fn forward_seeds() -> Vec<Vec<u8>> {
         RData::A(A::new(192, 0, 2, 1)),
         RData::CNAME(CNAME(host.clone())),
         RData::SRV(SRV::new(1, 1, 80, host.clone())),
-        RData::TXT(TXT::new(vec!["x".repeat(250)])),
+        RData::TXT(TXT::try_new([[b'x'; 250]].into_iter()).expect("it fits into a record")),
     ];
     let seed = |data: RData| {
         let question = query("www.example.", data.record_type());

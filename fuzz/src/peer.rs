@@ -88,7 +88,7 @@ fn variants(prefix: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 }
 
 fn encode_commands() -> Vec<Vec<u8>> {
-    let encode = |command: &Command| postcard::to_stdvec(command).unwrap();
+    let encode = |command: &Command| postcard::to_vec(command).unwrap();
     sample_state::commands().iter().map(encode).collect()
 }
 

@@ -10,39 +10,16 @@
 
 #![expect(unsafe_code, reason = "maps memory, and hands it to mimalloc")]
 
-use std::ffi::{c_int, c_long, c_void};
+use std::ffi::{c_int, c_void};
 use std::ptr::null_mut;
 
+use mimalloc::sys::{mi_manage_memory, mi_option_page_commit_on_demand, mi_process_init};
 use rustix::mm::{Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect};
 use rustix::process::{Resource, getrlimit};
 
-/// The position in the enum `mi_option_e` of mimalloc.h, for which the crate has no constant. Without
-/// this option, each size class of each thread makes up to 4 MiB writable at once.
-const PAGE_COMMIT_ON_DEMAND: c_int = 40;
 const ANY_NUMA_NODE: c_int = -1;
 /// mimalloc rejects an arena of 16 GiB, whose table of pages would be too large.
 const MAX_ARENA: usize = 8 << 30;
-
-type CommitFunction =
-    unsafe extern "C" fn(bool, *mut c_void, usize, *mut bool, *mut c_void) -> bool;
-
-// SAFETY: these are the signatures in mimalloc.h.
-unsafe extern "C" {
-    safe fn mi_process_init();
-    fn mi_option_set(option: c_int, value: c_long);
-    fn mi_manage_memory(
-        start: *mut c_void,
-        size: usize,
-        is_committed: bool,
-        is_pinned: bool,
-        is_zero: bool,
-        numa_node: c_int,
-        is_exclusive: bool,
-        commit: CommitFunction,
-        commit_argument: *mut c_void,
-        arena_id: *mut *mut c_void,
-    ) -> bool;
-}
 
 /// Gives mimalloc its arenas, if the process has a data limit. If that fails, or once they are full,
 /// mimalloc maps its own.
@@ -54,9 +31,10 @@ pub unsafe extern "C" fn reserve_arenas() {
     let [data, address_space] = [Resource::Data, Resource::As].map(|it| getrlimit(it).current);
     let Some(total) = size_of_arenas(data, address_space) else { return };
     // The order of constructors is not defined, so mimalloc's own may not have run yet.
-    mi_process_init();
-    // SAFETY: no other thread reads the option.
-    unsafe { mi_option_set(PAGE_COMMIT_ON_DEMAND, 1) };
+    // SAFETY: the call has no precondition, and a second one does nothing.
+    unsafe { mi_process_init() };
+    // Otherwise each size class of each thread makes up to 4 MiB writable at once.
+    mimalloc::option_set(mi_option_page_commit_on_demand, 1);
     for offset in (0..total).step_by(MAX_ARENA) {
         add_arena(MAX_ARENA.min(total - offset));
     }
@@ -87,7 +65,7 @@ fn add_arena(size: usize) {
             is_zero,
             ANY_NUMA_NODE,
             is_exclusive,
-            set_committed,
+            Some(set_committed),
             null_mut(),
             null_mut(),
         );

@@ -1,6 +1,5 @@
 //! `/status/stream`: the status once a second, as lines of JSON with the fields that changed.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,7 +48,7 @@ pub async fn stream(parts: AdminState, reader: Reader) -> Response {
     let lines = stream::unfold((status, waiter), |(mut status, waiter)| async move {
         let shutdown = status.parts.context.shutdown.clone();
         let line = shutdown.or(status.next()).await??;
-        Some((Ok::<_, Infallible>(line), (status, waiter)))
+        Some((Ok::<_, !>(line), (status, waiter)))
     });
     let kind = HeaderValue::from_static("application/x-ndjson");
     let mut response = build_response(StatusCode::OK, kind, Body::from_stream(lines));

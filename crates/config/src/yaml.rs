@@ -50,10 +50,15 @@ fn parse(file: &Path, text: &str, seed: Seed<'_>) -> Result<()> {
     // YAML allows CR alone as a line end, but the parser takes it for the rest of a comment.
     let text = &text.replace("\r\n", "\n").replace('\r', "\n");
     let mut track = Track::new();
-    let parsed = serde_saphyr::with_deserializer_from_str(text, |yaml| {
+    let parsed = serde_saphyr::with_deserializer_from_str_with_options(text, options(), |yaml| {
         seed.deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
     });
     parsed.map_err(|error| invalid(file, text, &track.path().to_string(), &error))
+}
+
+fn options() -> serde_saphyr::Options {
+    // Generators of configs often quote numbers, as in `port: "8080"`.
+    serde_saphyr::options! { coerce_quoted_scalars: true }
 }
 
 fn invalid(file: &Path, text: &str, key: &str, error: &Error) -> ConfigError {
@@ -92,9 +97,10 @@ mod tests {
 
     fn parse_directly<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T> {
         let mut track = Track::new();
-        let parsed = serde_saphyr::with_deserializer_from_str(text, |yaml| {
-            T::deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
-        });
+        let parsed =
+            serde_saphyr::with_deserializer_from_str_with_options(text, options(), |yaml| {
+                T::deserialize(serde_path_to_error::Deserializer::new(yaml, &mut track))
+            });
         parsed.map_err(|error| invalid(file, text, &track.path().to_string(), &error))
     }
 
@@ -105,6 +111,11 @@ mod tests {
             let block = parse_as::<Block>(Path::new("a.yaml"), &text).unwrap();
             assert_eq!((block.port, block.tags), (1, vec!["a".to_owned()]), "{end:?}");
         }
+    }
+
+    #[test]
+    fn a_number_may_be_quoted() {
+        assert_eq!(parse_as::<Block>(Path::new("a.yaml"), "port: \"80\"").unwrap().port, 80);
     }
 
     #[test]

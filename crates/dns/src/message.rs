@@ -200,8 +200,8 @@ impl<'a> Message<'a> {
             | (rcode & 0xf);
         let [questions, answers, authorities, additionals] = self.counts;
         let words = [self.head.id, bits, questions, answers, authorities, additionals];
-        for (place, word) in self.out.chunks_exact_mut(2).zip(words) {
-            place.copy_from_slice(&word.to_be_bytes());
+        for (place, word) in self.out.as_chunks_mut().0.iter_mut().zip(words) {
+            *place = word.to_be_bytes();
         }
     }
 

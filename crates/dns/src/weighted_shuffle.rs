@@ -26,7 +26,7 @@ impl WeightedShuffle {
             weights.map(|weight| (u64::from(weight) << WEIGHT_SHIFT).max(1)).collect();
         let mut sums = weights.clone();
         for at in 1..=sums.len() {
-            let parent = at + lowest_bit(at);
+            let parent = at + at.isolate_lowest_one();
             let sum = sums.get(at - 1).copied().unwrap_or_default();
             if let Some(above) = sums.get_mut(parent - 1) {
                 *above += sum;
@@ -68,14 +68,10 @@ impl WeightedShuffle {
         let mut at = nth + 1;
         while let Some(sum) = self.sums.get_mut(at - 1) {
             *sum = if back { *sum + weight } else { *sum - weight };
-            at += lowest_bit(at);
+            at += at.isolate_lowest_one();
         }
         self.total = if back { self.total + weight } else { self.total - weight };
     }
-}
-
-fn lowest_bit(number: usize) -> usize {
-    number & number.wrapping_neg()
 }
 
 #[cfg(test)]

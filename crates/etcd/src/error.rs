@@ -1,7 +1,5 @@
 //! etcd's errors: the gRPC code, the HTTP status it maps to, and the text that clients match on.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use bytes::Bytes;
 use futures::stream;
@@ -165,7 +163,7 @@ impl EtcdError {
 
     /// Returns the gateway's error response for a stream that failed before its first message.
     pub fn into_stream(self) -> Response<Body> {
-        let line = stream::iter([Ok::<_, Infallible>(self.line())]);
+        let line = stream::iter([Ok::<_, !>(self.line())]);
         self.with(Body::from_stream(line))
     }
 
@@ -372,7 +370,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_body_error_has_its_code_on_both_transports() {
-        let stalled = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
+        let stalled = Body::from_stream(stream::pending::<Result<Bytes, !>>());
         let slow = collect(stalled, 1, Duration::from_secs(1)).await.unwrap_err();
         for (error, grpc, gateway) in [
             (BodyError::Busy(1), Code::ResourceExhausted, Code::ResourceExhausted),

@@ -3,7 +3,6 @@
 mod resume;
 mod stream;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -176,7 +175,7 @@ pub(super) fn with_final_status(response: Response<Body>) -> Response<Body> {
     }
     let frames = BodyStream::new(body).map(|frame| {
         let frame = frame.unwrap_or_else(|_| Frame::trailers(trailers(Some(connection_lost()))));
-        Ok::<_, Infallible>(frame)
+        Ok::<_, !>(frame)
     });
     Response::from_parts(head, Body::new(StreamBody::new(frames)))
 }

@@ -1,7 +1,5 @@
 //! Encodes the responses of the JSON gateway: one message, or a stream with one message per line.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -27,7 +25,7 @@ pub(super) async fn lines<A: Serialize + Send + 'static>(
 ) -> Result<Response<Body>> {
     let first = match answers.next().await {
         None => {
-            let nothing = stream::empty::<Result<Bytes, Infallible>>();
+            let nothing = stream::empty::<Result<Bytes, !>>();
             return Ok(Response::new(Body::from_stream(nothing)));
         }
         Some(Err(error)) => return Ok(error.into_stream()),
@@ -37,7 +35,7 @@ pub(super) async fn lines<A: Serialize + Send + 'static>(
         Ok(answer) => result_line(&answer),
         Err(error) => error.line(),
     });
-    Ok(json_response(Body::from_stream(lines.map(Ok::<_, Infallible>))))
+    Ok(json_response(Body::from_stream(lines.map(Ok::<_, !>))))
 }
 
 /// Encodes one response of a stream.

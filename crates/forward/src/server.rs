@@ -1,6 +1,5 @@
 //! The server's side of forwarding: serves the requests that edges forward.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -85,7 +84,7 @@ async fn respond(
     handler: Handler,
     stopping: Shutdown,
     mut request: Request<Body>,
-) -> Result<Response<Body>, Infallible> {
+) -> Result<Response<Body>, !> {
     if let Some(edge) = Position::take(request.headers_mut())
         && !edge.is_reached_by(&server).await
     {

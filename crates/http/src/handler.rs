@@ -1,6 +1,5 @@
 //! The application behind a listener.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -10,7 +9,7 @@ use tower::{Service, ServiceExt as _};
 
 use crate::Routes;
 
-type Reply = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type Reply = BoxFuture<'static, Result<Response<Body>, !>>;
 
 /// A service with its type erased. The HTTP server is then compiled once, in this crate, which is
 /// optimized for speed. As generic code it would be part of each caller.
@@ -24,7 +23,7 @@ impl Handler {
     /// Wraps a service, such as an axum router. It is cloned for each request.
     pub fn new<S>(service: S, routes: Routes) -> Handler
     where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+        S: Service<Request<Body>, Response = Response<Body>, Error = !>,
         S: Clone + Send + Sync + 'static,
         S::Future: Send,
     {

@@ -1,6 +1,5 @@
 //! The accept loop of an HTTP listener, and its graceful shutdown.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -430,7 +429,7 @@ fn answer(
     work: &Work,
     request: Request<Incoming>,
     is_admitted: bool,
-) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
+) -> impl Future<Output = Result<Response<Body>, !>> + use<> {
     let refusal = match framing_error(&request) {
         None if is_admitted => rejection(server.rules.verdict(&request)),
         None => Some(admission::no_memory()),

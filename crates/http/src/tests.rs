@@ -1,6 +1,5 @@
 //! The HTTP server on a real socket: versions, limits, errors and graceful shutdown.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ fn hold_clock() -> std::sync::mpsc::Sender<()> {
 
 /// Responds with the path and reads no body. `/slow` takes a while, `/who` returns the client's
 /// name.
-async fn echo<B>(request: Request<B>) -> Result<Response<axum::body::Body>, Infallible> {
+async fn echo<B>(request: Request<B>) -> Result<Response<axum::body::Body>, !> {
     if request.uri().path() == "/slow" {
         if request.uri().query() == Some("announce") {
             SLOW_BEGUN.notify_one();

@@ -1,6 +1,5 @@
 //! A span for each request to the HTTP and gRPC APIs.
 
-use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use futures::future::{BoxFuture, Either, FutureExt as _};
@@ -67,15 +66,15 @@ impl<S> Traced<S> {
 
 impl<S, B, R> Service<Request<B>> for Traced<S>
 where
-    S: Service<Request<B>, Response = Response<R>, Error = Infallible>,
+    S: Service<Request<B>, Response = Response<R>, Error = !>,
     S::Future: Send + 'static,
     R: Send + 'static,
 {
     type Response = Response<R>;
-    type Error = Infallible;
-    type Future = Either<S::Future, BoxFuture<'static, Result<Response<R>, Infallible>>>;
+    type Error = !;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response<R>, !>>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.service.poll_ready(context)
     }
 

@@ -226,7 +226,6 @@ async fn serve(stream: Connection, handler: Handler, audit: AuditedClient, shutd
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
@@ -256,7 +255,7 @@ mod tests {
         let (bodies, mut received) = mpsc::unbounded();
         let service = tower::service_fn(move |request: Request<axum::body::Body>| {
             bodies.unbounded_send(request.into_body()).unwrap();
-            std::future::pending::<Result<Response<axum::body::Body>, Infallible>>()
+            std::future::pending::<Result<Response<axum::body::Body>, !>>()
         });
         let handler = Handler::new(service, crate::Routes(&[]));
         let (client, server) = duplex(4096);
@@ -285,7 +284,7 @@ mod tests {
             stop.begin();
             async move {
                 request.into_body().collect().await.unwrap();
-                Ok::<_, Infallible>(Response::new(axum::body::Body::from(vec![0; 1 << 20])))
+                Ok::<_, !>(Response::new(axum::body::Body::from(vec![0; 1 << 20])))
             }
         });
         let handler = Handler::new(service, crate::Routes(&[]));
@@ -308,7 +307,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stopping_server_does_not_wait_for_a_stalled_response() {
         let service = tower::service_fn(async |_: Request<axum::body::Body>| {
-            Ok::<_, Infallible>(Response::new(axum::body::Body::from(vec![0; 4 << 20])))
+            Ok::<_, !>(Response::new(axum::body::Body::from(vec![0; 4 << 20])))
         });
         let handler = Handler::new(service, crate::Routes(&[]));
         let (client, server) = duplex(4096);

@@ -268,7 +268,8 @@ impl DataDir {
     /// Stores the certificate chain. It is durable when this returns. The key must be stored
     /// already.
     pub fn store_chain(&self, chain: &[Vec<u8>]) -> Result<(), IdentityError> {
-        let bytes = postcard::to_extend(chain, vec![CHAIN_VERSION])
+        let mut bytes = vec![CHAIN_VERSION];
+        postcard::to_extend(chain, &mut bytes)
             .map_err(|error| content(&self.dir.join(CHAIN), error))?;
         self.write(CHAIN, &checksum::append(bytes))
     }

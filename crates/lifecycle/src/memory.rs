@@ -376,7 +376,7 @@ impl Pool {
     /// Returns `None` if the pool would hold more than `max`.
     pub fn try_reserve_within(&'static self, bytes: usize, max: usize) -> Option<Reservation> {
         let add = |used: usize| used.checked_add(bytes).filter(|used| *used <= max);
-        self.used.fetch_update(Relaxed, Relaxed, add).ok()?;
+        self.used.try_update(Relaxed, Relaxed, add).ok()?;
         self.totals.traffic.fetch_add(bytes, Relaxed);
         Some(Reservation { pool: self, bytes })
     }

@@ -1,7 +1,6 @@
 //! Random numbers: from the system, or seeded in the simulation.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::distr::{Distribution, StandardUniform};
@@ -40,19 +39,19 @@ pub fn random_range<T: SampleUniform>(range: impl SampleRange<T>) -> T {
 pub struct Rng;
 
 impl TryRng for Rng {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         let seeded = SEEDED.with_borrow_mut(|seeded| seeded.as_mut().map(RngExt::random));
         Ok(seeded.unwrap_or_else(rand::random))
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         let seeded = SEEDED.with_borrow_mut(|seeded| seeded.as_mut().map(RngExt::random));
         Ok(seeded.unwrap_or_else(rand::random))
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         SEEDED.with_borrow_mut(|seeded| match seeded {
             Some(seeded) => seeded.fill(bytes),
             None => rand::fill(bytes),

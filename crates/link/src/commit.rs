@@ -1,6 +1,5 @@
 //! Commits what the leader observes of one datacenter: its catalog, or the age of an outage.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,11 +45,7 @@ pub enum NotCommitted {
 
 impl Writer<'_> {
     /// `configured` is the row of the link before any contact.
-    pub async fn run(
-        &self,
-        configured: &LinkRow,
-        sender: &watch::Sender<Observation>,
-    ) -> Infallible {
+    pub async fn run(&self, configured: &LinkRow, sender: &watch::Sender<Observation>) -> ! {
         let mut observed = sender.subscribe();
         let mut next_outputs = Instant::now();
         let mut failures = 0;

@@ -193,7 +193,7 @@ fn batches(groups: Vec<Vec<CatalogOp>>) -> Vec<Vec<CatalogOp>> {
                     bytes = 0;
                 }
             }
-            bytes += postcard::experimental::serialized_size(ops).unwrap_or(BATCH_BYTES);
+            bytes += postcard::serialized_size(ops).unwrap_or(BATCH_BYTES);
         }
     }
     batches

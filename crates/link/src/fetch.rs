@@ -1,7 +1,6 @@
 //! Reads the catalog of another datacenter whenever it changes.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +92,7 @@ pub struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_RETRY_DELAY);
         let mut denials = Denials::default();
         loop {
@@ -116,7 +115,7 @@ impl Reader<'_> {
         denials: &mut Denials,
         backoff: &mut Backoff,
         pause: &mut Duration,
-    ) -> Result<Infallible, LinkError> {
+    ) -> Result<!, LinkError> {
         let config = &self.link.config;
         // Whatever the server returns counts, also a lower index after a restore.
         let (mut index, mut cursor, mut wait) = (0, None, Duration::ZERO);

@@ -5,6 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::{EmptyNode, alias};
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
 
 use remora_model::{Applied, ClusterTime, NodeId};
@@ -60,10 +61,9 @@ impl EncodedProposal {
         EncodedProposal(codec::encode_after(codec::NORMAL, &(stamp, command)))
     }
 
-    pub fn decode(&self) -> Result<Proposal, postcard::Error> {
-        let (_kind, proposal) =
-            self.0.split_first().ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
-        postcard::from_bytes(proposal)
+    pub fn decode(&self) -> Result<Proposal, DeserializerError<UnexpectedEnd, !>> {
+        // The first byte is the kind of the entry.
+        postcard::from_bytes(self.0.get(1..).unwrap_or_default())
     }
 
     /// Returns the size of the proposal in bytes.

@@ -292,7 +292,7 @@ impl LocalState {
 }
 
 fn encoded_size(def: &impl serde::Serialize) -> isize {
-    postcard::experimental::serialized_size(def).unwrap_or_default().cast_signed()
+    postcard::serialized_size(def).unwrap_or_default().cast_signed()
 }
 
 impl Edit {

@@ -344,7 +344,7 @@ impl PersistedServices {
 
 fn encode(kept: &PersistedServices) -> Vec<u8> {
     let mut bytes = vec![VERSION];
-    bytes.extend(postcard::to_stdvec(kept).unwrap_or_default());
+    bytes.extend(postcard::to_vec(kept).unwrap_or_default());
     bytes
 }
 

@@ -47,7 +47,7 @@ pub(super) fn restore(local: &LocalState, published: &CheckDef) -> Option<CheckD
 
 fn seal(key: &KeyRing, kind: &CheckKind) -> Option<CheckKind> {
     let sealed =
-        BASE64.encode(key.current().seal_deterministic(&postcard::to_stdvec(kind).ok()?).ok()?);
+        BASE64.encode(key.current().seal_deterministic(&postcard::to_vec(kind).ok()?).ok()?);
     let mut kind = kind.without_target();
     let CheckKind::Probe { target, .. } = &mut kind else { return None };
     match &mut **target {

@@ -42,7 +42,7 @@ impl Published {
 }
 
 fn encode(changes: &Changes) -> Bytes {
-    match postcard::to_stdvec(changes) {
+    match postcard::to_vec(changes) {
         Ok(bytes) => bytes.into(),
         Err(error) => unreachable!("changes are plain data: {error}"),
     }

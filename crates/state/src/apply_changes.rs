@@ -180,7 +180,7 @@ impl State {
                 self.datacenter = Some(name.clone());
                 touch.topics.insert(Topic::Links);
             }
-            Change::BackupSaved(time) => self.last_backup = Some(*time).filter(|_| is_server),
+            Change::BackupSaved(time) => self.last_backup = is_server.then_some(*time),
             Change::Checkpoint => {}
         }
     }

@@ -55,7 +55,7 @@ mod tests {
 
     /// Returns the encoding of `levels` nested values without constructing them.
     fn nested<T: Serialize>(empty: &T, one: &T, levels: usize) -> Vec<u8> {
-        let (empty, one) = (postcard::to_stdvec(empty).unwrap(), postcard::to_stdvec(one).unwrap());
+        let (empty, one) = (postcard::to_vec(empty).unwrap(), postcard::to_vec(one).unwrap());
         let at = one.windows(empty.len()).position(|part| part == empty).unwrap();
         let (before, after) = (&one[..at], &one[at + empty.len()..]);
         [before.repeat(levels), empty, after.repeat(levels)].concat()
@@ -64,7 +64,7 @@ mod tests {
     fn is_read_to<T: Serialize + DeserializeOwned>(most: usize, empty: &T, one: &T) {
         let read = |levels| postcard::from_bytes::<T>(&nested(empty, one, levels));
         let deepest = read(most).expect("the maximum depth is accepted");
-        let written = postcard::to_stdvec(&deepest).unwrap();
+        let written = postcard::to_vec(&deepest).unwrap();
         assert_eq!(written, nested(empty, one, most));
         assert!(read(most + 1).is_err());
         assert!(read(1_000_000).is_err());

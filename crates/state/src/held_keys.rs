@@ -87,7 +87,7 @@ impl HeldKeys {
 
     /// Returns a checksum, by which a server detects that an edge already has these keys.
     pub fn checksum(&self) -> u32 {
-        match postcard::to_stdvec(&(&self.grants, &self.rows)) {
+        match postcard::to_vec(&(&self.grants, &self.rows)) {
             Ok(bytes) => crc32fast::hash(&bytes),
             Err(error) => unreachable!("keys are plain data: {error}"),
         }

@@ -1,6 +1,5 @@
 //! Waits for the app's dependencies before it starts.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
@@ -67,7 +66,7 @@ pub(super) async fn release_own(
     listing: &Listing,
     source: &InputSource,
     dependencies: &[Dependency],
-) -> Infallible {
+) -> ! {
     listing.gates.wait(Gate::Registered).await;
     for dependency in dependencies {
         if let Dependency::Service(name) = dependency {
@@ -80,7 +79,7 @@ pub(super) async fn release_own(
             listing.release(Some(name)).await;
         }
         if files.changed().await.is_err() {
-            return pending().await;
+            pending::<!>().await;
         }
     }
 }

@@ -105,7 +105,7 @@ impl Foreground {
 
     /// Waits until the command exits, or the app's stop signal comes.
     pub(super) async fn wait(&mut self) -> Termination {
-        let Err(termination) = self.during(pending::<std::convert::Infallible>()).await;
+        let Err(termination) = self.during(pending::<!>()).await;
         termination
     }
 

@@ -60,7 +60,7 @@ impl LeaseKeeper {
     }
 
     /// Sends keep-alives until this future is dropped.
-    pub async fn keep_alive(&mut self) -> std::convert::Infallible {
+    pub async fn keep_alive(&mut self) -> ! {
         loop {
             tokio::time::sleep(KEEP_ALIVE_INTERVAL).await;
             self.send_keep_alive().await;

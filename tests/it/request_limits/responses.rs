@@ -110,7 +110,7 @@ async fn connect(
     let stream = tokio::net::TcpStream::connect(agent.spec.loopback.http()).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let (mut incoming, outgoing) = stream.into_split();
-    let (received, mut pipe) = tokio::io::simplex(1 << 16);
+    let (received, mut pipe) = tokio::io::duplex(1 << 16);
     let mut builder = h2::client::Builder::new();
     builder.initial_connection_window_size(1 << 30).initial_window_size(window);
     let (client, connection) =

@@ -224,7 +224,7 @@ impl Sources {
 
     /// Opens the connection for requests beside that of a slow stream. Over a long distance, one
     /// handshake after the other would outlast the TTL of a heartbeat.
-    async fn connect_for_requests(&self, addr: SocketAddr) -> std::convert::Infallible {
+    async fn connect_for_requests(&self, addr: SocketAddr) -> ! {
         sleep(HEAD_START).await;
         // The request is queued at once, and only its connection matters.
         drop(calls::hello_as_edge().send(&self.requests, addr, limits::PEER_WELCOME));

@@ -354,7 +354,7 @@ pub struct ReadIndex {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    match postcard::to_stdvec(value) {
+    match postcard::to_vec(value) {
         Ok(bytes) => bytes.into(),
         Err(error) => unreachable!("requests and responses are plain data: {error}"),
     }
@@ -375,6 +375,6 @@ pub fn request_kind(request: &[u8]) -> Result<RequestKind, NotHandled> {
     postcard::take_from_bytes(request).map(|(request_kind, _)| request_kind).map_err(not_understood)
 }
 
-fn not_understood(error: postcard::Error) -> NotHandled {
+fn not_understood(error: impl std::error::Error) -> NotHandled {
     NotHandled(format!("not understood: {error}"))
 }

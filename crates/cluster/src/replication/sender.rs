@@ -293,7 +293,7 @@ mod tests {
             replication_service(cluster.replica.clone(), others, Default::default(), source_state);
         let (stream, theirs) = duplex(1 << 10);
         let request = ReplicationRequest { relay, ..ReplicationRequest::default() };
-        let ask = postcard::to_stdvec(&request).unwrap().into();
+        let ask = postcard::to_vec(&request).unwrap().into();
         let caller = PeerCaller { peer: None, addr: ([127, 0, 0, 1], 1).into(), binding: [0; 32] };
         tokio::spawn(serve(caller, ask, StreamSender::over(Box::new(theirs))));
         stream

@@ -1,6 +1,5 @@
 //! One encoded snapshot, shared by all receivers that start together.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -89,7 +88,7 @@ pub(super) fn snapshot_frames(state: &State) -> Vec<Bytes> {
             frames.push(ReplicationFrame::Chunk(chunk.split().freeze()).encode());
         }
         chunk.extend_from_slice(piece);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     });
     frames.push(ReplicationFrame::Chunk(chunk.freeze()).encode());
     if let Some(first) = frames.first_mut() {

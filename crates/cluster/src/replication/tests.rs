@@ -267,7 +267,7 @@ impl Source {
         let proposal = Proposal { stamp: ClusterTime(at.index), command };
         let changes: Changes = before.apply(at, &proposal).1;
         assert!(!matches!(self.writer.apply(at, &proposal), Outcome::Refused(_)));
-        postcard::to_stdvec(&changes).unwrap().into()
+        postcard::to_vec(&changes).unwrap().into()
     }
 
     /// Applies a change that another release might compute.
@@ -275,7 +275,7 @@ impl Source {
         let at = Applied { term: 1, index: self.writer.state().applied().index + 1 };
         let changes = Changes { rows: vec![change], ..self.writer.state().blank(at) };
         self.writer.apply_changes(changes.clone());
-        postcard::to_stdvec(&changes).unwrap().into()
+        postcard::to_vec(&changes).unwrap().into()
     }
 
     fn put(&mut self, key: &'static str) -> Bytes {

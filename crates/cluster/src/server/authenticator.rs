@@ -127,7 +127,7 @@ impl Authenticator {
         let policies = state.policies_of(id).map(|all| BTreeSet::from_iter(all.iter()));
         let services = state.member_services(id).map(|all| BTreeSet::from_iter(all.iter()));
         let node = (member.name.folded(), member.role, policies, services);
-        self.keys().sealing.node_secrets(&postcard::to_stdvec(&node).ok()?).ok()
+        self.keys().sealing.node_secrets(&postcard::to_vec(&node).ok()?).ok()
     }
 
     /// Encrypts the secrets in a command. Servers do this before anything is logged, because only

@@ -135,7 +135,7 @@ fn a_secret_is_encrypted_before_it_is_logged_and_can_be_decrypted() {
     for command in commands.map(Command::Acl) {
         for command in [command.clone(), command.by(Caller::Nobody)] {
             let sealed = authenticator.resolve(command);
-            let bytes = postcard::to_stdvec(&sealed).unwrap();
+            let bytes = postcard::to_vec(&sealed).unwrap();
             assert!(!bytes.windows(6).any(|window| window == b"b0d5-1"));
             let inner = match &sealed {
                 Command::OnBehalfOf(on_behalf) => &on_behalf.command,

@@ -1,6 +1,5 @@
 //! Backup and restore of a running cluster, and recovery from one surviving server.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,7 +33,7 @@ async fn restore_for(
     bytes: &[u8],
     size: usize,
 ) -> Result<Restored, RestoreError> {
-    let pieces = bytes.chunks(size).map(|piece| Ok::<_, Infallible>(Bytes::copy_from_slice(piece)));
+    let pieces = bytes.chunks(size).map(|piece| Ok::<_, !>(Bytes::copy_from_slice(piece)));
     let restored =
         cluster.restore(requester, RestoreOptions::default(), stream::iter(pieces)).await;
     restored.unwrap_or_else(|never| match never {})

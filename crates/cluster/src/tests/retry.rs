@@ -187,7 +187,7 @@ fn responses_with_and_without_a_revision_are_compatible() {
     // The variant's number and the fields of its first release.
     let (older, rest): ((u32, Outcome, u64), _) = postcard::take_from_bytes(&told).unwrap();
     assert_eq!((&older.1, older.2, rest), (&Outcome::Done, 3, &[1, 14][..]));
-    let older = postcard::to_stdvec(&older).unwrap();
+    let older = postcard::to_vec(&older).unwrap();
     let done = forwarded(Ok(older.into()));
     assert!(matches!(done, ProposeAttempt::Done(Effect { revision: None, .. }, 3)), "{done:?}");
 }

@@ -1,6 +1,5 @@
 //! `/v1/agent/metrics`, in Consul's JSON and in Prometheus' text format.
 
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
@@ -69,7 +68,7 @@ pub fn stream(call: &ConsulRequest<'_>) -> HttpResult {
         let line = with_metrics(&frontend, |metrics| {
             serde_json::to_string(metrics).map(|text| text + "\n")
         });
-        Some((Ok::<_, Infallible>(Bytes::from(line.ok()?)), (frontend, permit)))
+        Some((Ok::<_, !>(Bytes::from(line.ok()?)), (frontend, permit)))
     });
     let agent = call.frontend.cluster.name().to_string();
     let denied = call.frontend.cluster.until_denied(&call.requester.caller, move |rights| {

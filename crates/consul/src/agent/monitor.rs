@@ -1,7 +1,5 @@
 //! `/v1/agent/monitor`: streams the agent's log.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
@@ -39,7 +37,7 @@ pub fn answer(call: &ConsulRequest<'_>) -> HttpResult {
     let shutdown = call.frontend.shutdown.clone();
     let lines = stream::unfold((watch, shutdown), move |(mut watch, shutdown)| async move {
         let line = shutdown.or(watch.next()).await.flatten()?;
-        Some((Ok::<_, Infallible>(Bytes::from(write(&line) + "\n")), (watch, shutdown)))
+        Some((Ok::<_, !>(Bytes::from(write(&line) + "\n")), (watch, shutdown)))
     });
     let denied = call.frontend.cluster.until_denied(&call.requester.caller, |rights| {
         rights.may(RequiredPermission::Rule(Resource::Operator, "", Level::Read))

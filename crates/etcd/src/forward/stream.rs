@@ -2,7 +2,6 @@
 //!
 //! Towards the server every stream is gRPC, also one that has arrived through the gateway.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -170,7 +169,7 @@ impl<S: Resumable> ForwardedStream<S> {
             let later = stream::poll_fn(move |cx| receiver.poll_recv(cx));
             let requests = stream::iter(self.state.replay()).chain(later);
             // A request that this agent has read is short enough to be encoded.
-            let frames = requests.map(|it| Ok::<_, Infallible>(encode(&it).unwrap_or_default()));
+            let frames = requests.map(|it| Ok::<_, !>(encode(&it).unwrap_or_default()));
             Request::from_parts(head.clone(), Body::from_stream(frames))
         };
         let response = frontend.forwarder.send(request, *lifetime).await;

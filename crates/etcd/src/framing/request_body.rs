@@ -92,7 +92,6 @@ impl RequestMessages {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use super::*;
 
@@ -100,7 +99,7 @@ mod tests {
     async fn messages_are_read_however_they_are_framed() {
         let sent: &[u8] = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x02de\0\0\0\0\x09cut";
         for size in 1..=sent.len() {
-            let frames = sent.chunks(size).map(Bytes::from_static).map(Ok::<_, Infallible>);
+            let frames = sent.chunks(size).map(Bytes::from_static).map(Ok::<_, !>);
             let mut messages = RequestMessages::new(Body::from_stream(stream::iter(frames)), 9);
             for expected in ["abc", "", "de"] {
                 assert_eq!(messages.next().await.unwrap().unwrap(), expected, "{size}");
@@ -126,7 +125,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_message_that_stalls_is_rejected() {
-        let begun = stream::iter([Ok::<_, Infallible>(Bytes::from_static(b"\0\0\0\0\x03a"))]);
+        let begun = stream::iter([Ok::<_, !>(Bytes::from_static(b"\0\0\0\0\x03a"))]);
         let body = Body::from_stream(begun.chain(stream::pending()));
         let error = RequestMessages::new(body, 9).single().await.unwrap_err();
         assert!(error.message.contains("did not arrive"), "{error:?}");

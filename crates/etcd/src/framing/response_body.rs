@@ -1,6 +1,5 @@
 //! Encodes the messages and the final status of a gRPC response.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -130,12 +129,12 @@ pub(crate) fn trailers(error: Option<EtcdError>) -> HeaderMap {
 
 impl http_body::Body for ResponseBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let body = self.get_mut();
         if let Some(first) = body.next_ready(cx) {
             return Poll::Ready(Some(Ok(Frame::data(body.coalesce(first, cx)))));

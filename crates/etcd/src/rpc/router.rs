@@ -3,7 +3,6 @@
 //! The router enforces the deadline of each call. For unknown services and methods it returns the
 //! errors that gRPC clients expect.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -73,7 +72,7 @@ impl Rpc {
         &self,
         protocol: Protocol,
         request: Request<Body>,
-    ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+    ) -> BoxFuture<'static, Result<Response<Body>, !>> {
         match protocol {
             Protocol::Grpc => {
                 // Boxing copies the future. To keep it small, the functions below borrow the head.
@@ -246,11 +245,10 @@ where
     B: HttpBody<Data = Bytes, Error: Into<BoxError> + Send> + Send + 'static,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future =
-        Either<BoxFuture<'static, Result<Response<Body>, Infallible>>, RouteFuture<Infallible>>;
+    type Error = !;
+    type Future = Either<BoxFuture<'static, Result<Response<Body>, !>>, RouteFuture<!>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 
@@ -343,7 +341,7 @@ mod tests {
         let bad_timeout = status_of("13", "invalid grpc-timeout: soon");
         assert_eq!(call("/etcdserverpb.KV/Range", Some("soon"), empty()).await, bad_timeout);
         let late = status_of("4", "context deadline exceeded");
-        let never = Body::from_stream(pending::<Result<Bytes, Infallible>>());
+        let never = Body::from_stream(pending::<Result<Bytes, !>>());
         assert_eq!(call("/etcdserverpb.KV/Range", Some("3S"), never).await, late);
     }
 

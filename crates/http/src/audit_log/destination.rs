@@ -70,12 +70,12 @@ impl Destination {
 /// Opens the file. A line that a crash or a full disk has cut is ended, or it would spoil the next.
 fn append(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if let Some(at) = file.metadata()?.len().checked_sub(1) {
         // The file may be write-only.
         let _ = File::open(path).and_then(|reader| reader.read_exact_at(&mut last, at));
     }
-    if last != [b'\n'] {
+    if last != *b"\n" {
         write_to_fd(&file, b"\n")?;
     }
     Ok(file)

@@ -1,7 +1,6 @@
 //! Wraps the handling of a request, so that it has a line however it ends: with a response, a
 //! disconnect, a panic, or the agent's shutdown.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -30,10 +29,8 @@ const DENIALS: [&str; 2] = ["PERMISSION_DENIED", "UNAUTHENTICATED"];
 static ABANDONED_WRITES: Semaphore = Semaphore::const_new(limits::AUDIT_ABANDONED_WRITES);
 
 type Audited<B> = Response<AuditedBody<B>>;
-type AuditedFuture<F, B> = Either<
-    MapOk<F, fn(Response<B>) -> Audited<B>>,
-    BoxFuture<'static, Result<Audited<B>, Infallible>>,
->;
+type AuditedFuture<F, B> =
+    Either<MapOk<F, fn(Response<B>) -> Audited<B>>, BoxFuture<'static, Result<Audited<B>, !>>>;
 
 /// The other end of a connection, as the audit log sees it.
 pub(crate) struct AuditedClient {
@@ -52,7 +49,7 @@ impl AuditedClient {
         handler: impl FnOnce(Request<Q>) -> F,
     ) -> AuditedFuture<F, B>
     where
-        F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+        F: Future<Output = Result<Response<B>, !>> + Send + 'static,
         B: From<&'static str> + Send + 'static,
     {
         let reports = self.is_edge && request.headers().contains_key(REPORT);
@@ -116,7 +113,7 @@ struct Exchange {
 impl Exchange {
     async fn run<B, F>(self, handling: F) -> Audited<B>
     where
-        F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+        F: Future<Output = Result<Response<B>, !>> + Send + 'static,
         B: From<&'static str> + Send + 'static,
     {
         let log = self.log.clone();

@@ -108,7 +108,6 @@ impl<B: Body> Drop for DrainableBody<B> {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
@@ -119,7 +118,7 @@ mod tests {
 
     use super::{Bytes, Frame, UnreadBody, drain_body, drainable, limits};
 
-    type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
+    type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, !>>>;
 
     /// Returns a body of so many chunks, and a counter of those that were read.
     fn counted(pieces: usize, size: usize, ends: bool) -> (Body, Arc<AtomicUsize>) {

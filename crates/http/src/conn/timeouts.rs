@@ -330,7 +330,7 @@ impl<B: Body + Unpin> Body for GuardedBody<B> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncWriteExt as _;
     use tokio::time::sleep;
 
     use super::*;

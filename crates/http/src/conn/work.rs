@@ -14,7 +14,6 @@
 //! request's body before they forward it (`body.rs` in the `forward` crate), and a finite response
 //! before they pass it on (`read_ahead.rs`).
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -72,7 +71,7 @@ impl Work {
         &self,
         handler: &Handler,
         request: Request<B>,
-    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + Send + use<B>
+    ) -> impl Future<Output = Result<Response<Body>, !>> + Send + use<B>
     where
         B: http_body::Body<Data = Bytes> + Unpin + Send + 'static,
         B::Error: Into<axum::BoxError>,
@@ -204,7 +203,7 @@ mod tests {
     const WORK: Duration = Duration::from_secs(2);
 
     /// Reads the body, and then works for a while.
-    async fn slow(request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    async fn slow(request: Request<Body>) -> Result<Response<Body>, !> {
         request.into_body().collect().await.unwrap();
         sleep(WORK).await;
         Ok(Response::new(Body::empty()))
@@ -214,13 +213,13 @@ mod tests {
     fn delayed(chunks: usize) -> Body {
         Body::from_stream(stream::iter(0..chunks).then(|_| async {
             sleep(POLL_INTERVAL * 2).await;
-            Ok::<_, Infallible>(Bytes::from_static(b"x"))
+            Ok::<_, !>(Bytes::from_static(b"x"))
         }))
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_shutdown_waits_for_handlers_but_not_for_clients() {
-        let stalled = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
+        let stalled = Body::from_stream(stream::pending::<Result<Bytes, !>>());
         for (name, body, work_ends) in [
             ("no body", Body::empty(), WORK),
             ("a late body", delayed(1), POLL_INTERVAL * 2 + WORK),

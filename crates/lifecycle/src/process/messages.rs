@@ -92,7 +92,7 @@ pub(super) enum Report {
 
 /// Returns a message with its length before it.
 pub(super) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
-    let body = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    let body = postcard::to_vec(message).map_err(io::Error::other)?;
     Ok([&body.len().to_le_bytes(), body.as_slice()].concat())
 }
 

@@ -44,7 +44,7 @@ impl RetryBudget {
         let added = now.saturating_sub(since).saturating_mul(CREDIT_PER_SECOND) / 1000;
         let pay =
             |balance: u64| balance.saturating_add(added).min(MAX_BALANCE).checked_sub(RETRY_COST);
-        let paid = self.balance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
+        let paid = self.balance.try_update(Ordering::Relaxed, Ordering::Relaxed, pay);
         if paid.is_err() && added > 0 {
             self.balance.fetch_add(added, Ordering::Relaxed);
         }

@@ -81,7 +81,7 @@ impl Silence {
 
     /// Takes back a call that the endpoint could not have answered yet.
     pub fn withdraw_call(&self) {
-        let _ = self.unanswered.fetch_update(Relaxed, Relaxed, |count| count.checked_sub(1));
+        let _ = self.unanswered.try_update(Relaxed, Relaxed, |count| count.checked_sub(1));
     }
 
     /// Takes back a call that its client has cancelled after `waited`, unless an answer was overdue.

@@ -1,7 +1,5 @@
 //! HTTP/2 upstreams: calls of one connection spread, trailers, statuses, older instances.
 
-use std::convert::Infallible;
-
 use ::http::{HeaderMap, Request, Response};
 use allocation_counter::AllocationInfo;
 use bytes::Bytes;
@@ -31,10 +29,10 @@ async fn instance(name: &'static str, status: &'static str) -> App {
                 trailers.insert("grpc-status", status.parse().unwrap());
                 let text = Bytes::from([name.as_bytes(), b" ", &body].concat());
                 let frames = [Frame::data(text), Frame::trailers(trailers)];
-                let body = StreamBody::new(futures::stream::iter(frames.map(Ok::<_, Infallible>)));
+                let body = StreamBody::new(futures::stream::iter(frames.map(Ok::<_, !>)));
                 let mut response = Response::new(body);
                 response.headers_mut().insert("seen-via", via.unwrap());
-                Ok::<_, Infallible>(response)
+                Ok::<_, !>(response)
             }
         });
         async move {

@@ -140,7 +140,7 @@ impl Http2Connection {
         let sender = self.sender()?;
         let max = sender.current_max_send_streams().clamp(1, MAX_STREAMS);
         let reserve = |open| (open < max).then_some(open + 1);
-        streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).ok()?;
+        streams.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve).ok()?;
         Some(Lease { sender, traffic: self.traffic.clone() })
     }
 

@@ -126,7 +126,7 @@ pub fn decode_entry(at: Position, bytes: Bytes) -> Result<Entry, CodecError> {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    match postcard::to_stdvec(value) {
+    match postcard::to_vec(value) {
         Ok(bytes) => bytes,
         Err(error) => unreachable!("plain data can always be encoded: {error}"),
     }
@@ -134,15 +134,11 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Encodes a value after one byte, into a buffer of the exact size.
 pub fn encode_after<T: Serialize>(first: u8, value: &T) -> Bytes {
-    let encoded = postcard::experimental::serialized_size(value).and_then(|size| {
-        let mut bytes = vec![first; 1 + size];
-        postcard::to_slice(value, &mut bytes[1..])?;
-        Ok(bytes)
-    });
-    match encoded {
-        Ok(bytes) => bytes.into(),
-        Err(error) => unreachable!("plain data can always be encoded: {error}"),
+    let mut bytes = vec![first; 1 + postcard::serialized_size(value).unwrap_or_default()];
+    if let Err(error) = postcard::to_slice(value, &mut bytes[1..]) {
+        unreachable!("plain data can always be encoded: {error}");
     }
+    bytes.into()
 }
 
 pub fn decode<'a, T: Deserialize<'a>>(

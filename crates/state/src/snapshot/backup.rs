@@ -112,7 +112,7 @@ impl State {
 
     /// Like [`State::back_up`], with [`BackupHead::sealed_authority`].
     pub fn back_up_with(&self, sealed_authority: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        let head = match postcard::to_stdvec(&BackupHead::of(self)) {
+        let head = match postcard::to_vec(&BackupHead::of(self)) {
             Ok(head) => [&head, sealed_authority].concat(),
             Err(error) => unreachable!("a head is plain data: {error}"),
         };

@@ -30,8 +30,6 @@
 //! and adds its rows to the state. It buffers the other 36 KiB until the second section is
 //! complete.
 
-use std::convert::Infallible;
-
 use serde::Serialize;
 
 use remora_model::{Revision, limits};
@@ -99,7 +97,7 @@ impl State {
         let mut out = Vec::new();
         let Ok(()) = self.encode_to(part, |piece| {
             out.extend_from_slice(piece);
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         });
         out
     }
@@ -120,7 +118,7 @@ impl State {
         let mut hasher = crc32fast::Hasher::new();
         let Ok(()) = self.encode_to(part, |piece| {
             hasher.update(piece);
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         });
         hasher.finalize()
     }
@@ -150,10 +148,9 @@ impl<'a> SectionWriter<'a> {
             self.close()?;
             self.kind = kind;
         }
-        self.section = match postcard::to_extend(row, std::mem::take(&mut self.section)) {
-            Ok(section) => section,
-            Err(error) => unreachable!("rows are plain data: {error}"),
-        };
+        if let Err(error) = postcard::to_extend(row, &mut self.section) {
+            unreachable!("rows are plain data: {error}");
+        }
         if self.section.len() >= SECTION_BYTES { self.close() } else { Ok(()) }
     }
 

@@ -58,7 +58,7 @@ impl Pair {
 
     fn diff(&self) -> KeyDiff {
         let known = self.edge.known_keys(&self.asked).unwrap();
-        let known = postcard::from_bytes(&postcard::to_stdvec(&known).unwrap()).unwrap();
+        let known = postcard::from_bytes(&postcard::to_vec(&known).unwrap()).unwrap();
         self.server.key_diff(EDGE, &known)
     }
 

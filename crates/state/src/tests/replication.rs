@@ -149,7 +149,7 @@ fn a_large_revision_is_sent_in_parts_that_fit_a_frame() {
     let (mut query, mut events, mut parts) = (HistoryQuery::Events(whole.clone()), Vec::new(), 0);
     loop {
         let answer = store.state.read_history(&query);
-        assert!(postcard::to_stdvec(&answer).unwrap().len() < limits::PEER_FRAME);
+        assert!(postcard::to_vec(&answer).unwrap().len() < limits::PEER_FRAME);
         let (page, is_part) = match answer {
             HistoryPage::Events(page) => (page, false),
             HistoryPage::Part(page) => (page, true),
@@ -197,7 +197,7 @@ proptest! {
         let since = edge.revision();
         for entry in store.entries.iter().skip(cut + 1) {
             // Encode and decode the changes, as when they are replicated.
-            let bytes = postcard::to_stdvec(&*entry.shared()).unwrap();
+            let bytes = postcard::to_vec(&*entry.shared()).unwrap();
             edge.apply_changes(&postcard::from_bytes(&bytes).unwrap());
         }
         prop_assert_eq!(edge.checksum(Scope::Shared), store.state.checksum(Scope::Shared));

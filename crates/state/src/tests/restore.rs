@@ -155,7 +155,7 @@ proptest! {
         prop_assert!(later.range(&then).is_err());
         // An edge that applies the changes and a server that loads a snapshot get the same state.
         for entry in store.entries.iter().skip(entries) {
-            let encoded = postcard::to_stdvec(&*entry.shared()).unwrap();
+            let encoded = postcard::to_vec(&*entry.shared()).unwrap();
             edge.apply_changes(&postcard::from_bytes(&encoded).unwrap());
         }
         prop_assert_eq!(edge.checksum(Scope::Shared), state.checksum(Scope::Shared));

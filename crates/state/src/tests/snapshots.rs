@@ -198,7 +198,7 @@ fn a_large_state_comes_in_small_pieces() {
     let Ok(()) = state.encode_to(Scope::Server, |piece| {
         pieces += 1;
         longest = longest.max(piece.len());
-        Ok::<(), std::convert::Infallible>(())
+        Ok::<(), !>(())
     });
     assert!(pieces > 5, "{pieces}");
     assert!(longest < 66 * 1024, "{longest}");

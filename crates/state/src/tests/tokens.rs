@@ -320,7 +320,7 @@ fn tokens_never_leave_servers() {
     let mut seen = 0;
     for entry in &store.entries {
         seen += entry.rows.iter().filter(|row| matches!(row, Change::Token(..))).count();
-        let bytes = postcard::to_stdvec(&*entry.shared()).unwrap();
+        let bytes = postcard::to_vec(&*entry.shared()).unwrap();
         assert!(!holds(&bytes), "{entry:?}");
         edge.apply_changes(&postcard::from_bytes(&bytes).unwrap());
     }

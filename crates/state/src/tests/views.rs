@@ -76,7 +76,7 @@ pub fn follow(agent: &mut State, old: &State, new: &State) {
         || !diff.is_empty() && diff.concerns(&view.rights)
         || diff.agents().any(|id| id == view.agent);
     let changes = if is_woken { view.changes(diff) } else { ViewChanges::position(new) };
-    let bytes = postcard::to_stdvec(&changes).unwrap();
+    let bytes = postcard::to_vec(&changes).unwrap();
     agent.apply_view_changes(postcard::from_bytes(&bytes).unwrap());
 }
 

@@ -73,20 +73,24 @@ impl Reader<'_> {
                 return fail(line, format!("the tag {} is not supported", tag.original()));
             }
             let (node, anchor) = match event {
-                Event::MappingStart(..) | Event::SequenceStart(..)
+                Event::MappingStart { .. } | Event::SequenceStart { .. }
                     if depth > limits::NESTED_KEYS =>
                 {
                     return fail_too_deep(line);
                 }
-                Event::MappingStart(_, anchor, _) => (Node::Map(self.read_map(depth + 1)?), anchor),
-                Event::SequenceStart(_, anchor, _) => {
-                    (Node::List(self.read_list(depth + 1)?), anchor)
+                Event::MappingStart { anchor_id, .. } => {
+                    (Node::Map(self.read_map(depth + 1)?), anchor_id)
                 }
-                Event::Scalar(text, style, anchor, tag) => {
-                    (Node::Scalar(decode_scalar(&text, style, tag.as_deref(), line)?), anchor)
+                Event::SequenceStart { anchor_id, .. } => {
+                    (Node::List(self.read_list(depth + 1)?), anchor_id)
                 }
-                Event::Alias(anchor) => return self.resolve_alias(anchor, depth, line).map(Some),
-                Event::MappingEnd | Event::SequenceEnd => break,
+                Event::Scalar { value, style, anchor_id, tag, .. } => {
+                    (Node::Scalar(decode_scalar(&value, style, tag.as_deref(), line)?), anchor_id)
+                }
+                Event::Alias { anchor_id, .. } => {
+                    return self.resolve_alias(anchor_id, depth, line).map(Some);
+                }
+                Event::MappingEnd { .. } | Event::SequenceEnd { .. } => break,
                 _ => continue,
             };
             let height = match &node {
@@ -152,8 +156,10 @@ impl Reader<'_> {
                 event.map_err(|e| SyntaxError { line: e.marker().line(), what: e.info() })?;
             let line = span.start.line();
             match event {
-                Event::Scalar(name, ..) => return Ok(Some((name.into_owned().into_bytes(), line))),
-                Event::MappingEnd => break,
+                Event::Scalar { value, .. } => {
+                    return Ok(Some((value.into_owned().into_bytes(), line)));
+                }
+                Event::MappingEnd { .. } => break,
                 event if event.is_node() => return fail(line, "the name of a key must be text"),
                 _ => {}
             }
@@ -196,7 +202,7 @@ fn decode_scalar(
         let digits: String = text.split_ascii_whitespace().collect();
         return STANDARD.decode(digits).or_else(|_| fail(line, "!!binary needs base64"));
     }
-    let is_null = style == ScalarStyle::Plain
+    let is_null = matches!(style, ScalarStyle::Plain { .. })
         && ["~", "null", "Null", "NULL"].contains(&text)
         && tag.is_none_or(|tag| tag.is_yaml_core_schema_tag("null"));
     Ok(if is_null { Vec::new() } else { text.as_bytes().to_vec() })
