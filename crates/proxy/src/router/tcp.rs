@@ -39,7 +39,13 @@ pub(crate) async fn connect(
     loop {
         let picked = attempts.next().await?;
         let begun = Instant::now();
-        match upstream.connect(&picked.target, addr, Alpn::None).await {
+        // The kernel of a frozen app accepts a connection, but only the app answers a handshake. That
+        // answer is no sign of life, because an app that is deadlocked may still give it.
+        let handshake = upstream.config.tls.is_some().then(|| &picked.target.load.silence);
+        handshake.inspect(|silence| silence.record_call(picked.at));
+        let connected = upstream.connect(&picked.target, addr, Alpn::None).await;
+        handshake.inspect(|silence| silence.withdraw_call());
+        match connected {
             Ok(stream) => {
                 upstream.record_connection(&picked.target, begun.elapsed());
                 upstream.meter.recent.responded(upstream.now(), arrived.elapsed());

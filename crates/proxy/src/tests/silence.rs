@@ -1,6 +1,6 @@
 //! An instance whose check is silent. `balance/silence.rs` tests the rules for silent calls.
 
-use remora_model::mark_slow;
+use remora_model::{mark_only_timeouts, mark_slow};
 
 use super::peers::*;
 use super::scene::*;
@@ -56,6 +56,21 @@ async fn only_a_safe_request_that_cannot_be_running_leaves_a_silent_instance() {
             assert!(!scene.has_repeated().await, "{pair:?}: {request}");
         }
     }
+}
+
+#[tokio::test]
+async fn any_safe_request_leaves_an_instance_whose_check_has_timed_out_after_half_of_its_time() {
+    let mut config = http_config();
+    config.timeouts.response = Duration::from_secs(10);
+    let mut scene = Scene::new(config, (Http1, Http1), WITH_SPARE).await;
+    let begun = std::time::Instant::now();
+    let (mut client, _waiting) = scene.send("GET /").await;
+    let (node, check) = (Folded::new("here"), "check-one".into());
+    let (status, output) = (Health::Critical, mark_only_timeouts(String::new(), true));
+    scene.harness.change(vec![CatalogOp::Report { node, check, status, output }]).await;
+    assert_eq!(scene.next_call().await.respond("200", "").await.instance, "two");
+    assert!(begun.elapsed() >= Duration::from_secs(5));
+    assert_eq!(client.response().await.line, "200");
 }
 
 #[tokio::test]

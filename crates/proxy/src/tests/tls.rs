@@ -137,6 +137,40 @@ async fn a_reload_applies_new_tls_files_at_once() {
 }
 
 #[tokio::test]
+async fn a_tcp_instance_that_answers_no_handshake_is_suspect() {
+    let (authority, tls) = server_tls();
+    let frozen = App::tcp("one", |stream| async move {
+        let _held = stream;
+        std::future::pending().await
+    });
+    let working = App::tcp("two", move |stream| {
+        let tls = tls.clone();
+        async move {
+            let (mut stream, _) = tls.accept_offering(&[], stream).await.unwrap();
+            while let Ok(byte) = stream.read_u8().await {
+                stream.write_u8(byte).await.unwrap();
+            }
+        }
+    });
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("ca.pem"), authority).unwrap();
+    let trusting = trusting_upstream("api", dir.path().join("ca.pem"), 0);
+    let config =
+        UpstreamConfig { protocol: Protocol::Tcp, balance: Policy::RoundRobin, ..trusting };
+    let (frozen, working) = (frozen.await, working.await);
+    let harness = Harness::with(config, &[&frozen, &working]).await;
+    harness.wait_for_instances(2).await;
+    let mut clients = Vec::new();
+    for _ in 0..30 {
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.write_u8(1).await.unwrap();
+        clients.push(client);
+    }
+    let states = || Vec::from_iter(harness.proxy.status().into_iter().map(|row| row.state));
+    eventually("the frozen one is suspect", async || states() == ["suspect", "ok"]).await;
+}
+
+#[tokio::test]
 async fn only_other_tls_paths_restart_an_upstream() {
     let dir = tempfile::tempdir().unwrap();
     let (authority, _) = server_tls();
