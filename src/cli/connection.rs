@@ -309,7 +309,7 @@ struct Token {
 impl Token {
     fn header(&self) -> Result<HeaderValue> {
         let Token { from, secret } = self;
-        let bearer = HeaderValue::from_str(&format!("Bearer {secret}"));
+        let bearer = HeaderValue::from_bytes(format!("Bearer {secret}").as_bytes());
         let what = "invalid token: it contains a control character";
         let mut bearer = bearer.map_err(|_| CliError::usage(anyhow!("{from}: {what}")))?;
         bearer.set_sensitive(true);

@@ -117,7 +117,10 @@ fn the_commands_show_the_progress_and_an_absent_edge_returns() {
 #[test]
 fn the_operator_may_bring_a_key_on_p256_that_was_never_the_root() {
     let server = Agent::start(server_spec());
-    let (first, second) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+    let (first, second) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     write_key(&server.path("first.sec1"), &sec1_pem(&first));
     write_key(&server.path("first.pkcs8"), &first.serialize_pem());
     write_key(&server.path("second.pkcs8"), &second.serialize_pem());
@@ -251,7 +254,10 @@ fn a_check_with_credentials_survives_at_an_edge_without_a_disk() {
 fn a_backup_from_after_a_rotation_recovers_the_cluster_with_its_edge() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("api-ca.key");
-    write_key(&key, &KeyPair::generate().unwrap().serialize_pem());
+    write_key(
+        &key,
+        &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem(),
+    );
     let key = key.display();
     let mut server = Agent::start(server_with_tls(&format!(", ca_key: {key}")));
     let edge = start_edge("edge", &server);

@@ -276,7 +276,7 @@ fn lines_name_default_tokens_logins_and_the_keys_of_leases() {
 fn a_login_names_its_new_token() {
     let fixture = Fixture::start();
     let manager = fixture.agents.server.client().with_token(&fixture.agents.manager);
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let config = json!({
         "JWTValidationPubKeys": [key.public_key_pem()], "JWTSupportedAlgs": ["ES256"],
         "BoundAudiences": ["remora"],

@@ -219,7 +219,8 @@ fn servers_report_different_backup_keys() {
 fn a_reload_reports_that_a_replaced_key_needs_a_restart() {
     let keys = tempfile::tempdir().unwrap();
     let (ca_key, backup_key) = (keys.path().join("api-ca.key"), keys.path().join("backup-key"));
-    let new_key = || rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let new_key =
+        || rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     write_secret(&ca_key, &new_key());
     let mut spec = with_key(spec("server"), &backup_key, SECRET);
     let ip = spec.loopback.0;

@@ -264,7 +264,9 @@ fn start_server(mock: &Mock, use_service_account: bool) -> Agent {
 }
 
 fn signing_key() -> EncodingKey {
-    EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der())
+    EncodingKey::from_ec_der(
+        &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_der(),
+    )
 }
 
 fn publish(mock: &Mock, key: &EncodingKey) {

@@ -17,7 +17,9 @@ struct Issuer(EncodingKey);
 
 impl Issuer {
     fn new() -> Issuer {
-        Issuer(EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der()))
+        Issuer(EncodingKey::from_ec_der(
+            &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_der(),
+        ))
     }
 
     fn keys(&self) -> String {

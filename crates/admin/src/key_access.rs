@@ -33,7 +33,7 @@ pub async fn admit(
     // A server does not add its own default token to a forwarded request.
     if has_default_token
         && let Credential::Token(token) = &credential
-        && let Ok(header) = HeaderValue::from_str(token)
+        && let Ok(header) = HeaderValue::from_bytes(token.as_bytes())
     {
         head.headers.insert("x-consul-token", header);
     }

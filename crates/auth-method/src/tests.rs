@@ -25,7 +25,7 @@ struct Signer {
 
 impl Signer {
     fn new() -> Signer {
-        let pair = rcgen::KeyPair::generate().unwrap();
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let key = EncodingKey::from_ec_der(&pair.serialize_der());
         Signer { key, public: pair.public_key_pem() }
     }

@@ -126,7 +126,7 @@ impl LinkSection {
         }
         let token = self.token_file.as_deref().map(|path| {
             let token = read_token(&format!("{section}.token_file"), path)?;
-            let mut token = HeaderValue::from_str(&token).map_err(|_| {
+            let mut token = HeaderValue::from_bytes(token.as_bytes()).map_err(|_| {
                 invalid("token_file", format!("{}: that is not a token", path.display()))
             })?;
             token.set_sensitive(true);

@@ -31,6 +31,8 @@ enum Token<'a> {
     Bool(bool),
     Signed(i64),
     Unsigned(u64),
+    WideSigned(i128),
+    WideUnsigned(u128),
     Float(f64),
     Str(&'a str),
     Variant(&'a str),
@@ -148,6 +150,8 @@ impl Erased<'_> {
                 Token::Bool(value) => visitor.visit_bool(value),
                 Token::Signed(value) => visitor.visit_i64(value),
                 Token::Unsigned(value) => visitor.visit_u64(value),
+                Token::WideSigned(value) => visitor.visit_i128(value),
+                Token::WideUnsigned(value) => visitor.visit_u128(value),
                 Token::Float(value) => visitor.visit_f64(value),
                 Token::Str(text) => visitor.visit_str(text),
                 Token::Variant(name) => visitor.visit_enum(StrDeserializer::new(name)),
@@ -210,6 +214,7 @@ impl<'de> Visitor<'de> for Visit<'_> {
     scalars! {
         Unit visit_unit(), None visit_none(), Bool visit_bool(value: bool), Str visit_str(text: &str),
         Signed visit_i64(value: i64), Unsigned visit_u64(value: u64), Float visit_f64(value: f64),
+        WideSigned visit_i128(value: i128), WideUnsigned visit_u128(value: u128),
     }
 
     fn visit_some<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {

@@ -202,7 +202,7 @@ pub fn moved(to: &[u8], query: Option<&str>, method: &Method) -> Response<Body> 
         let html = HeaderValue::from_static("text/html; charset=utf-8");
         response.headers_mut().insert(http::header::CONTENT_TYPE, html);
     }
-    if let Ok(location) = HeaderValue::from_str(&location) {
+    if let Ok(location) = HeaderValue::from_bytes(location.as_bytes()) {
         response.headers_mut().insert(LOCATION, location);
     }
     response

@@ -173,7 +173,7 @@ impl EtcdError {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if self.code == Code::Unauthenticated
-            && let Ok(message) = HeaderValue::from_str(&self.message)
+            && let Ok(message) = HeaderValue::from_bytes(self.message.as_bytes())
         {
             headers.insert(WWW_AUTHENTICATE, message);
         }

@@ -91,7 +91,8 @@ impl ForwardedCall {
         }
         let mut head = head.clone();
         let default_token = default_token(frontend, credential, &head.extensions);
-        if let Some(token) = default_token.as_deref().and_then(|it| HeaderValue::from_str(it).ok())
+        if let Some(token) =
+            default_token.as_deref().and_then(|it| HeaderValue::from_bytes(it.as_bytes()).ok())
         {
             head.headers.insert(AUTHORIZATION, token);
         }

@@ -174,7 +174,7 @@ fn redirect(path: &str, request: &Request<Body>) -> Response<Body> {
     let mut response = Response::new(if reads { Body::from(page) } else { Body::empty() });
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
     let headers = response.headers_mut();
-    if let Ok(location) = HeaderValue::from_str(&to) {
+    if let Ok(location) = HeaderValue::from_bytes(to.as_bytes()) {
         headers.insert(LOCATION, location);
     }
     if reads {

@@ -324,7 +324,7 @@ fn headers(wanted: &BTreeMap<String, Vec<String>>) -> Result<HeaderMap, RequestE
         let name: HeaderName = name.parse().map_err(|_| RequestError::HeaderName(name.clone()))?;
         headers.remove(&name);
         for value in values {
-            let value = HeaderValue::from_str(value)
+            let value = HeaderValue::from_bytes(value.as_bytes())
                 .map_err(|_| RequestError::HeaderValue(name.clone()))?;
             headers.append(name.clone(), value);
         }

@@ -26,7 +26,7 @@ mod tests {
     fn a_token_is_found_where_clients_put_it() {
         let found = |pairs: &[(&'static str, &'static str)]| {
             let pair = |(name, value): &(&'static str, &'static str)| {
-                (name.parse().unwrap(), value.parse().unwrap())
+                (name.parse().unwrap(), http::HeaderValue::from_bytes(value.as_bytes()).unwrap())
             };
             let headers: HeaderMap = pairs.iter().map(pair).collect();
             token(&headers).map(str::to_owned)

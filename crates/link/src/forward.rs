@@ -227,7 +227,8 @@ impl Forwarded<'_> {
         if translates || self.method != Method::GET {
             headers.remove(ACCEPT_ENCODING);
         }
-        let token = remora_http::token(self.headers).and_then(|it| HeaderValue::from_str(it).ok());
+        let token = remora_http::token(self.headers)
+            .and_then(|it| HeaderValue::from_bytes(it.as_bytes()).ok());
         // Without any token, the other server would use its own default token.
         headers.insert(TOKEN, token.unwrap_or(HeaderValue::from_static("anonymous")));
         headers.insert(VIA_LINK, HeaderValue::from_static("true"));

@@ -46,7 +46,7 @@ pub fn passing(client: &Client, service: &str) -> usize {
 
 /// Creates an auth method with one binding rule, and returns the body of a valid login.
 pub fn add_auth_method(client: &Client, bind_type: &str, bind_name: &str) -> String {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let config =
         json!({ "JWTValidationPubKeys": [key.public_key_pem()], "JWTSupportedAlgs": ["ES256"] });
     put(client, "/v1/acl/auth-method", json!({ "Name": "tasks", "Type": "jwt", "Config": config }));

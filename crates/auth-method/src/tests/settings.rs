@@ -139,7 +139,7 @@ fn discovery_requires_its_issuer_and_an_expiration_time() {
 
 #[test]
 fn a_setting_that_cannot_work_is_refused() {
-    let pair = rcgen::KeyPair::generate().unwrap();
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let public = pair.public_key_pem();
     let private = pair.serialize_pem();
     let url = "https://a.test";
@@ -177,7 +177,8 @@ fn a_setting_that_cannot_work_is_refused() {
 #[test]
 fn a_stored_config_loads_even_if_it_would_be_refused_now() {
     let signer = Signer::new();
-    let private = rcgen::KeyPair::generate().unwrap().serialize_pem();
+    let private =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
     let stored = json!({ "JWTValidationPubKeys": [private, signer.public], "BoundIssuer": null });
     let config = Config::kept(&stored.to_string()).unwrap();
     assert_eq!(verify(&config, &signer.sign(&json!({}), &json!({ "iat": NOW }))), "ok");

@@ -116,7 +116,7 @@ pub(super) fn header_rules(section: &UpstreamSection) -> Result<HeaderRules, Inv
     }
     // The value may be a secret.
     if let Some((name, _)) =
-        set_headers.iter().find(|(_, value)| HeaderValue::from_str(value).is_err())
+        set_headers.iter().find(|(_, value)| HeaderValue::from_bytes(value.as_bytes()).is_err())
     {
         return Err(("set_headers", format!("the value of {name:?} has a control character")));
     }

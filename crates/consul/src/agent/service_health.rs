@@ -214,7 +214,7 @@ fn health_response<T: Serialize>(
         response::json(report, call.pretty())
     };
     response::set_status(&mut response, status);
-    if let Ok(reason) = HeaderValue::from_str(reason) {
+    if let Ok(reason) = HeaderValue::from_bytes(reason.as_bytes()) {
         response.headers_mut().insert(REASON, reason);
     }
     response

@@ -40,7 +40,9 @@ impl ForwardedRequest {
         let mut headers = call.headers.clone();
         let has_own_token = request_token(&call.params, call.headers).is_some();
         let default_token = call.secret.as_deref().filter(|_| !has_own_token);
-        if let Some(token) = default_token.and_then(|token| HeaderValue::from_str(token).ok()) {
+        if let Some(token) =
+            default_token.and_then(|token| HeaderValue::from_bytes(token.as_bytes()).ok())
+        {
             headers.insert(TOKEN, token);
         }
         let is_stream = call.route.endpoint == Endpoint::Watch;

@@ -74,7 +74,7 @@ fn a_bundle_of_two_authorities_is_refused() {
 #[test]
 fn a_request_gets_a_certificate_for_its_key_and_its_attributes_are_ignored() {
     let authority = new_authority();
-    let greedy = KeyPair::generate().unwrap();
+    let greedy = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(vec!["evil.example".to_owned()]).unwrap();
     let requested = "spiffe://00000000000000000000000000000001/server/1";
     params.subject_alt_names.push(SanType::URI(requested.try_into().unwrap()));

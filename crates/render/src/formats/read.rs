@@ -186,6 +186,15 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Node::Inferred(number.into()))
     }
 
+    // The second pass replaces an integer of more than 64 bits by its text.
+    fn visit_i128<E: serde::de::Error>(self, number: i128) -> Result<Node, E> {
+        self.visit_f64(number as f64)
+    }
+
+    fn visit_u128<E: serde::de::Error>(self, number: u128) -> Result<Node, E> {
+        self.visit_f64(number as f64)
+    }
+
     fn visit_f64<E>(self, number: f64) -> Result<Node, E> {
         Ok(Node::Inferred(number.into()))
     }

@@ -24,6 +24,8 @@ pub(super) fn json(text: &str) -> Result<Value, Stop> {
 pub(super) fn yaml(text: &str) -> Result<Value, Stop> {
     let options = serde_saphyr::options! {
         legacy_octal_numbers: true,
+        // As in Go, keys such as `y` and `on` are booleans too.
+        no_schema: true,
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         with_snippet: false,
@@ -67,6 +69,15 @@ impl<'de, const IS_JSON: bool> Visitor<'de> for Reader<IS_JSON> {
             Ok(n) => Value::Int(n),
             Err(_) => Value::Uint64(n),
         }))
+    }
+
+    // Go reads an integer of more than 64 bits as a float.
+    fn visit_i128<E: serde::de::Error>(self, number: i128) -> Result<Self::Value, E> {
+        self.visit_f64(number as f64)
+    }
+
+    fn visit_u128<E: serde::de::Error>(self, number: u128) -> Result<Self::Value, E> {
+        self.visit_f64(number as f64)
     }
 
     fn visit_f64<E>(self, n: f64) -> Result<Self::Value, E> {

@@ -62,8 +62,17 @@ impl Via {
     }
 }
 
-/// Converts a text that consists of node names and addresses.
+/// Converts a text that consists of node names and addresses. A name may be outside of ASCII, which
+/// only the conversions from bytes accept.
 pub(crate) fn to_value(text: String) -> HeaderValue {
     #[expect(clippy::expect_used, reason = "only control characters are invalid")]
-    HeaderValue::try_from(text).expect("names and addresses are valid in a header")
+    HeaderValue::try_from(text.into_bytes()).expect("names and addresses are valid in a header")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_outside_of_ascii_is_a_valid_value() {
+        assert_eq!(super::to_value("1.1 köln".to_owned()).as_bytes(), "1.1 köln".as_bytes());
+    }
 }

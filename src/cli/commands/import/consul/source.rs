@@ -74,7 +74,7 @@ impl SourceArgs {
         };
         let token = token.or_else(|| credential(target, "CONSUL_HTTP_TOKEN"));
         let Some(token) = token else { return Ok(None) };
-        let mut value = HeaderValue::from_str(&token)
+        let mut value = HeaderValue::from_bytes(token.as_bytes())
             .map_err(|_| usage("Consul's token contains a control character"))?;
         value.set_sensitive(true);
         Ok(Some(value))
