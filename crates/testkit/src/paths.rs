@@ -1,7 +1,7 @@
 //! Locations of the built program, the temporary directory and the workspace.
 //!
 //! Cargo tells a test only about its own package, so this crate derives them from the path of the
-//! running test: `target/PROFILE/deps/TEST`.
+//! running test, which lies somewhere below `target/PROFILE`.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -9,12 +9,9 @@ use std::{env, fs};
 
 /// The directory `target/PROFILE`.
 static PROFILE_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
-    let mut dir = env::current_exe().unwrap();
-    dir.pop();
-    if dir.ends_with("deps") {
-        dir.pop();
-    }
-    dir
+    let test = env::current_exe().unwrap();
+    // The layout below this directory is Cargo's own, and changes between its releases.
+    test.ancestors().find(|dir| dir.join(".cargo-lock").exists()).unwrap().to_owned()
 });
 
 /// Returns the path of the tested program: `REMORA_TESTED`, or the one that was built with the tests.
