@@ -15,6 +15,7 @@ mod flags;
 mod handler;
 mod help;
 mod local_catalog;
+mod pending;
 mod polling;
 mod referral;
 

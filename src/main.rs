@@ -2,7 +2,7 @@
 
 use mimalloc::MiMalloc;
 
-use remora::allocator::data_limit;
+use remora::allocator;
 use remora_lifecycle::WipingAllocator;
 use remora_lifecycle::process::keeper;
 
@@ -14,7 +14,7 @@ static ALLOCATOR: WipingAllocator<MiMalloc> = WipingAllocator(MiMalloc);
 // SAFETY: the C library calls each entry of this section as a C function without a result, and does
 // so before there is a second thread.
 #[unsafe(link_section = ".init_array")]
-static RESERVE_ARENAS: unsafe extern "C" fn() = data_limit::reserve_arenas;
+static CONFIGURE_ALLOCATOR: unsafe extern "C" fn() = allocator::configure;
 
 fn main() -> std::process::ExitCode {
     keeper::run_if_requested();

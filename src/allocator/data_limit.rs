@@ -13,7 +13,7 @@
 use std::ffi::{c_int, c_void};
 use std::ptr::null_mut;
 
-use mimalloc::sys::{mi_manage_memory, mi_option_page_commit_on_demand, mi_process_init};
+use mimalloc::sys::{mi_manage_memory, mi_option_page_commit_on_demand};
 use rustix::mm::{Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect};
 use rustix::process::{Resource, getrlimit};
 
@@ -23,16 +23,9 @@ const MAX_ARENA: usize = 8 << 30;
 
 /// Gives mimalloc its arenas, if the process has a data limit. If that fails, or once they are full,
 /// mimalloc maps its own.
-///
-/// # Safety
-///
-/// The process must have no other thread. To have an effect, this must precede the first allocation.
-pub unsafe extern "C" fn reserve_arenas() {
+pub(super) fn reserve_arenas() {
     let [data, address_space] = [Resource::Data, Resource::As].map(|it| getrlimit(it).current);
     let Some(total) = size_of_arenas(data, address_space) else { return };
-    // The order of constructors is not defined, so mimalloc's own may not have run yet.
-    // SAFETY: the call has no precondition, and a second one does nothing.
-    unsafe { mi_process_init() };
     // Otherwise each size class of each thread makes up to 4 MiB writable at once.
     mimalloc::option_set(mi_option_page_commit_on_demand, 1);
     for offset in (0..total).step_by(MAX_ARENA) {

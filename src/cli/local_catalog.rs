@@ -3,29 +3,7 @@
 //! These reads return `None` if they fail, or if ACLs may hide something. A report then lacks the
 //! detail. A guard must not take `None` for "safe".
 
-use std::time::Duration;
-
-use tokio::time::{sleep, timeout};
-
-use remora_client::{Client, Definitions, Delivery, Listing, Placement, Visibility};
-use remora_lifecycle::subject::PENDING;
-
-/// How long a command waits for a pending change. That outlasts an election, which must not fail a script.
-const DELIVERY_WAIT: Duration = Duration::from_secs(5);
-const DELIVERY_POLL: Duration = Duration::from_millis(200);
-
-/// Returns whether the cluster has a change, or gets it soon.
-pub(super) async fn is_delivered(api: &Client, delivery: Delivery) -> bool {
-    let until_none_is_pending = async {
-        while api.status().await.ok()?.board.as_ref()?.iter().any(|entry| entry.subject == PENDING)
-        {
-            sleep(DELIVERY_POLL).await;
-        }
-        Some(())
-    };
-    delivery == Delivery::Done
-        || timeout(DELIVERY_WAIT, until_none_is_pending).await == Ok(Some(()))
-}
+use remora_client::{Client, Definitions, Listing, Placement, Visibility};
 
 pub(super) async fn instances(api: &Client) -> Option<Definitions> {
     if_complete(api.local_instances().await.ok()?)

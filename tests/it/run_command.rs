@@ -72,6 +72,17 @@ fn an_app_is_withdrawn_first_and_keeps_its_upstreams_until_it_exits() {
 }
 
 #[test]
+fn the_app_keeps_its_huge_pages() {
+    let server = Agent::start(AgentSpec::server("server"));
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let own = status.lines().find(|line| line.starts_with("THP_enabled")).unwrap();
+    let mut app =
+        RunProcess::start(&server, "", &[], &["grep", "THP_enabled", "/proc/self/status"]);
+    assert_eq!(app.code(), Some(0), "{}", app.read("log"));
+    assert_eq!(app.read("out").trim(), own);
+}
+
+#[test]
 fn only_the_app_gets_those_variables_of_systemd_that_are_valid_for_it() {
     let list = "env | grep -E '^(LISTEN_|NOTIFY_|WATCHDOG_|FDSTORE)' | sort | xargs";
     let server = Agent::start(AgentSpec::server("server"));

@@ -14,6 +14,7 @@ use remora_text::units::count;
 use super::register;
 use crate::cli::console::output::CommonArgs;
 use crate::cli::local_catalog::{self, Location};
+use crate::cli::pending::is_delivered;
 use crate::cli::{CliError, Result, hint_if_denied};
 
 #[derive(clap::Args)]
@@ -99,7 +100,7 @@ async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<Option<Str
     let instances = local_catalog::instances(api).await;
     let checks = local_catalog::count_checks(api, id).await;
     let delivery = api.deregister_service(id).await.map_err(|error| explain(error, id))?;
-    if !local_catalog::is_delivered(api, delivery).await {
+    if !is_delivered(api, delivery).await {
         return Ok(None);
     }
     let detail = match &location {

@@ -12,6 +12,7 @@ use remora_text::{printable, shell};
 
 use crate::cli::console::input::read_file;
 use crate::cli::console::output::{self, CommonArgs};
+use crate::cli::pending::is_delivered;
 use crate::cli::{CliError, Result, local_catalog};
 use service_flags::ServiceFlags;
 
@@ -67,7 +68,7 @@ pub(super) async fn run(args: &Args) -> Result {
                 (&def.id, api.register_check(def).await?, registration::check(def))
             }
         };
-        if !local_catalog::is_delivered(&api, delivery).await {
+        if !is_delivered(&api, delivery).await {
             pending.push(printable(id));
         } else if !args.common.output.json {
             output::print(&success_message(&api, definition, &existing).await)?;

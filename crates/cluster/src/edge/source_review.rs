@@ -76,7 +76,12 @@ impl SourceReview<'_> {
         loop {
             let is_unfit = |fitness| match fitness {
                 Fitness::Leaderless | Fitness::Slow => true,
-                Fitness::Leader => may_leave_leader && self.has_other_members(),
+                // A switch would end the transfer of the keys, and hold back the catalog for the next.
+                Fitness::Leader => {
+                    may_leave_leader
+                        && self.has_other_members()
+                        && !self.sources.replica.awaits_keys()
+                }
                 Fitness::Good => false,
             };
             let current = self.until_fitness(is_unfit).await;

@@ -86,7 +86,9 @@ async fn an_edge_holds_the_keys_in_use_whatever_its_relay_holds() {
 #[tokio::test(start_paused = true)]
 async fn a_starting_edge_follows_the_catalog_and_registers_while_many_keys_arrive() {
     let world = World::new();
-    let server = world.servers(1).await.remove(0);
+    let servers = world.servers(3).await;
+    // An edge soon leaves the leader for a follower.
+    let server = servers.iter().find(|it| it.cluster.leader_term().is_some()).unwrap();
     for number in 0..8 {
         server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
     }
@@ -97,7 +99,7 @@ async fn a_starting_edge_follows_the_catalog_and_registers_while_many_keys_arriv
     until("the catalog arrives", || edge.cluster.knows_own_node()).await;
     assert!(edge.cluster.synced_own_node().await.is_ok());
     register_own(&edge, "web").await;
-    register(&server, "db").await;
+    register(server, "db").await;
     let lookups = || edge.cluster.lookup_snapshot();
     until("the catalog is current", || lookups().healthy("db", None).count() == 1).await;
     // Watches and templates wait for the sync, so that none of them sees a state without keys.

@@ -59,6 +59,7 @@ pub struct Silence {
     errors: AtomicU32,
     is_check_silent: AtomicBool,
     is_suspect: AtomicBool,
+    /// When the endpoint last got a call or a connection.
     picked_at: AtomicU64,
 }
 

@@ -1,6 +1,6 @@
 //! An instance whose check is silent. `balance/silence.rs` tests the rules for silent calls.
 
-use remora_model::{mark_only_timeouts, mark_slow};
+use remora_model::mark_slow;
 
 use super::peers::*;
 use super::scene::*;
@@ -59,21 +59,6 @@ async fn only_a_safe_request_that_cannot_be_running_leaves_a_silent_instance() {
 }
 
 #[tokio::test]
-async fn any_safe_request_leaves_an_instance_whose_check_has_timed_out_after_half_of_its_time() {
-    let mut config = http_config();
-    config.timeouts.response = Duration::from_secs(10);
-    let mut scene = Scene::new(config, (Http1, Http1), WITH_SPARE).await;
-    let begun = std::time::Instant::now();
-    let (mut client, _waiting) = scene.send("GET /").await;
-    let (node, check) = (Folded::new("here"), "check-one".into());
-    let (status, output) = (Health::Critical, mark_only_timeouts(String::new(), true));
-    scene.harness.change(vec![CatalogOp::Report { node, check, status, output }]).await;
-    assert_eq!(scene.next_call().await.respond("200", "").await.instance, "two");
-    assert!(begun.elapsed() >= Duration::from_secs(5));
-    assert_eq!(client.response().await.line, "200");
-}
-
-#[tokio::test]
 async fn no_request_is_retried_until_a_peer_has_answered() {
     let (mut scene, waiting) = with_silent_instance(http_config(), (Http1, Http1), "GET /").await;
     skip_ticks(10).await;
@@ -97,4 +82,27 @@ async fn a_session_keeps_a_suspect_whose_check_responds() {
     let _slow = [scene.send(request).await, scene.send(request).await, scene.send(request).await];
     wait_for_suspects(&scene.harness, 1).await;
     assert_eq!(scene.exchange(&mut client, request, "200").await.0.instance, own);
+}
+
+#[tokio::test]
+async fn a_deadlocked_tcp_instance_is_suspect_although_it_follows_each_close() {
+    let deadlocked = App::tcp("one", |mut stream| async move {
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    });
+    let working = App::tcp("two", |mut stream| async move {
+        let byte = stream.read_u8().await.unwrap();
+        stream.write_u8(byte).await.unwrap();
+    });
+    let (deadlocked, working) = (deadlocked.await, working.await);
+    let config = UpstreamConfig { balance: Policy::RoundRobin, ..upstream(Protocol::Tcp) };
+    let harness = Harness::with(config, &[&deadlocked, &working]).await;
+    harness.wait_for_instances(2).await;
+    let call = async || {
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.write_u8(1).await.unwrap();
+        // Longer than a goodbye takes, and too short for a verdict.
+        let _ = timeout(Duration::from_secs(1), client.read_u8()).await;
+    };
+    futures::future::join_all((0..30).map(|_| call())).await;
+    wait_for_suspects(&harness, 1).await;
 }

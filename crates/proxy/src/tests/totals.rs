@@ -178,3 +178,22 @@ async fn a_reset_is_an_error_only_if_the_client_waits_for_an_answer() {
         assert_eq!(harness.proxy.calls(&|_| false)[0].counts.errors, errors, "{request}");
     }
 }
+
+#[tokio::test]
+async fn a_client_that_only_writes_and_ends_with_a_reset_is_no_error() {
+    let app = App::tcp("one", |mut stream| async move {
+        stream.write_all(b"tickets").await.unwrap();
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    })
+    .await;
+    let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+    let mut client = TcpStream::connect(harness.addr).await.unwrap();
+    client.peek(&mut [0]).await.unwrap();
+    client.write_all(b"a line of a log").await.unwrap();
+    // Longer than a goodbye takes, by the real clock.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    drop(client);
+    let row = || harness.proxy.calls(&|_| false).remove(0);
+    eventually("the connection has ended", async || row().connections == 0).await;
+    assert_eq!((row().counts.requests, row().counts.errors), (1, 0));
+}

@@ -116,11 +116,11 @@ impl Upstream {
     }
 
     /// Returns once a request that has waited for this instance since `sent` is better off at another
-    /// one. The instance's check must be silent, and a peer must do better: otherwise retries would add
-    /// to an overload that has silenced every check.
+    /// one: its check is silent, it gets no new calls, and a peer answers far more quickly. Without
+    /// the last, retries would add to an overload that has silenced every check.
     ///
-    /// A request that may be running stays for half of its time, because its copy would block the next
-    /// instance too. That leaves it time for one retry, and not for two.
+    /// A request that may be running stays, however long it takes. A frozen app looks like one whose
+    /// workers are all busy with slow requests, and their copies would block the next instance too.
     pub(crate) async fn until_hopeless(&self, target: &EndpointTarget, sent: Duration) {
         let silence = &target.load.silence;
         loop {
@@ -128,15 +128,12 @@ impl Upstream {
             sleep(RETRY_INTERVAL).await;
             let now = self.now();
             self.review_suspects(now);
-            let (wait, peers) = (now.saturating_sub(sent), self.targets());
-            let is_overtaken = silence.is_queued(sent)
+            let wait = now.saturating_sub(sent);
+            if silence.is_check_silent()
+                && silence.is_queued(sent)
                 && (silence.is_suspect() || target.has_departed())
-                && peers.iter().any(|peer| peer.load.silence.has_overtaken(wait, now));
-            // All of a caller's workers may wait here, so only the checks can be compared.
-            let is_overdue = target.has_departed()
-                && wait >= self.config.timeouts.response / 2
-                && peers.iter().any(|peer| !peer.load.silence.is_check_silent());
-            if silence.is_check_silent() && (is_overtaken || is_overdue) {
+                && self.targets().iter().any(|peer| peer.load.silence.has_overtaken(wait, now))
+            {
                 return;
             }
         }

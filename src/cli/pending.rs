@@ -1,0 +1,25 @@
+//! Waits for a change that only the agent has so far, because it reaches no leader.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use remora_client::{Client, Delivery};
+use remora_lifecycle::subject::PENDING;
+
+/// How long a command waits for a pending change. That outlasts an election, which must not fail a script.
+const DELIVERY_WAIT: Duration = Duration::from_secs(5);
+const DELIVERY_POLL: Duration = Duration::from_millis(200);
+
+/// Returns whether the cluster has a change, or gets it soon.
+pub(super) async fn is_delivered(api: &Client, delivery: Delivery) -> bool {
+    let until_none_is_pending = async {
+        while api.status().await.ok()?.board.as_ref()?.iter().any(|entry| entry.subject == PENDING)
+        {
+            sleep(DELIVERY_POLL).await;
+        }
+        Some(())
+    };
+    delivery == Delivery::Done
+        || timeout(DELIVERY_WAIT, until_none_is_pending).await == Ok(Some(()))
+}
