@@ -14,11 +14,15 @@ const DELIVERY_POLL: Duration = Duration::from_millis(200);
 /// Returns whether the cluster has a change, or gets it soon.
 pub(super) async fn is_delivered(api: &Client, delivery: Delivery) -> bool {
     let until_none_is_pending = async {
-        while api.status().await.ok()?.board.as_ref()?.iter().any(|entry| entry.subject == PENDING)
-        {
+        loop {
+            let status = api.status().await.ok()?;
+            let is_pending = status.board.as_ref()?.iter().any(|entry| entry.subject == PENDING);
+            // An agent without a disk that has restarted in the outage has nothing pending either.
+            if !is_pending && status.leader.is_some() {
+                return Some(());
+            }
             sleep(DELIVERY_POLL).await;
         }
-        Some(())
     };
     delivery == Delivery::Done
         || timeout(DELIVERY_WAIT, until_none_is_pending).await == Ok(Some(()))

@@ -68,6 +68,29 @@ fn a_lost_agents_port_gets_no_calls_once_it_has_refused_one() {
 }
 
 #[test]
+fn a_lost_agents_instance_is_tried_after_a_replica_that_has_served_beside_it() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
+    let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
+    let (ip, replica_ip) = (spec.loopback.0, server.spec.loopback.0);
+    let _apps = [App::start("lost", ip, 8080), App::start("replica", replica_ip, 8080)];
+    let service = json!({ "Service": "db", "Port": 8080 });
+    register(&server, &json!({ "Node": "replica", "Address": replica_ip, "Service": service }));
+    let service = format!("services: [{{ name: db, address: {ip}, port: 8080 }}]");
+    let mut callee = Agent::start(spec.with(&service));
+    let caller = Agent::start(spec_of_caller(&server, "http"));
+    let rows =
+        || caller.client().get("/status").unwrap().json()["upstreams"].as_array().unwrap().len();
+    wait_until("both are used", || rows() == 2);
+    callee.kill();
+    wait_until("only the replica is used", || rows() == 1);
+
+    let removal = json!({ "Node": "replica" }).to_string();
+    assert_eq!(server.client().put("/v1/catalog/deregister", removal).unwrap().status, 200);
+    let upstream = Client::new(&format!("{}:9000", caller.spec.loopback.0));
+    wait_until("the other is tried", || upstream.get("/who").unwrap().text().contains("lost"));
+}
+
+#[test]
 fn a_lost_agents_instance_that_another_has_replaced_is_not_tried_again() {
     let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
     let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);

@@ -57,8 +57,12 @@ fn parse(file: &Path, text: &str, seed: Seed<'_>) -> Result<()> {
 }
 
 fn options() -> serde_saphyr::Options {
-    // Generators of configs often quote numbers, as in `port: "8080"`.
-    serde_saphyr::options! { coerce_quoted_scalars: true }
+    serde_saphyr::options! {
+        // Generators of configs often quote numbers, as in `port: "8080"`.
+        coerce_quoted_scalars: true,
+        // Hundreds of services may share one anchor. The other budgets bound what aliases expand to.
+        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+    }
 }
 
 fn invalid(file: &Path, text: &str, key: &str, error: &Error) -> ConfigError {
@@ -111,6 +115,12 @@ mod tests {
             let block = parse_as::<Block>(Path::new("a.yaml"), &text).unwrap();
             assert_eq!((block.port, block.tags), (1, vec!["a".to_owned()]), "{end:?}");
         }
+    }
+
+    #[test]
+    fn many_entries_may_share_one_anchor() {
+        let text = format!("- &base {{ port: 1 }}\n{}", "- <<: *base\n".repeat(1000));
+        assert_eq!(parse_as::<Vec<Block>>(Path::new("a.yaml"), &text).unwrap().len(), 1001);
     }
 
     #[test]

@@ -37,7 +37,7 @@ use transfer::{RequestBody, Transfer, TransferError};
 const HALF_CLOSE_DELAY: Duration = Duration::from_secs(1);
 /// A client that half-closes because its request is complete does so within this time. A later close
 /// means that it has given up.
-const PROMPT_CLOSE: Duration = Duration::from_millis(50);
+pub(crate) const PROMPT_CLOSE: Duration = Duration::from_millis(50);
 /// A client that keeps an instance waiting for this long in total may trigger a timeout there.
 const STALL_TIME: Duration = Duration::from_secs(1);
 

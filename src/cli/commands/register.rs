@@ -4,7 +4,7 @@ mod service_flags;
 
 use std::path::{Path, PathBuf};
 
-use remora_client::{Client, Definitions, registration};
+use remora_client::{Client, Definitions, Delivery, registration};
 use remora_config::{Definition, DefinitionFile};
 use remora_model::limits;
 use remora_text::units::count;
@@ -68,7 +68,9 @@ pub(super) async fn run(args: &Args) -> Result {
                 (&def.id, api.register_check(def).await?, registration::check(def))
             }
         };
-        if !is_delivered(&api, delivery).await {
+        // One wait in vain is enough, however many definitions follow.
+        let has_waited = !pending.is_empty() && delivery == Delivery::Pending;
+        if has_waited || !is_delivered(&api, delivery).await {
             pending.push(printable(id));
         } else if !args.common.output.json {
             output::print(&success_message(&api, definition, &existing).await)?;

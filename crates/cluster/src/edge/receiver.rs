@@ -172,9 +172,13 @@ impl ReplicationReceiver {
                 let applier = self.applier.for_keys();
                 key_transfer.set(key_transfer::run(&sources, source.addr, applier).boxed().fuse());
             }
+            let is_transferring = !key_transfer.is_terminated();
             tokio::select! {
-                step = self.step(&mut session, keys) => if let Err(error) = step {
-                    break Err(error);
+                step = self.step(&mut session, keys) => match step {
+                    // The keys may fill a slow link. Their stream has its own timeout.
+                    Err(SourceError::Silent(_)) if is_transferring => {}
+                    Err(error) => break Err(error),
+                    Ok(()) => {}
                 },
                 better = &mut better_source => break Ok(better),
                 // It is pending for ever while it is terminated.

@@ -143,8 +143,12 @@ impl Silence {
         pause >= min && pause >= age(now, &self.first_sent) * 3 / 4
     }
 
+    pub fn has_ever_answered(&self) -> bool {
+        self.answered_at.load(Relaxed) != 0
+    }
+
     pub fn has_answered_within(&self, time: Duration, now: Duration) -> bool {
-        self.answered_at.load(Relaxed) != 0 && age(now, &self.answered_at) < time
+        self.has_ever_answered() && age(now, &self.answered_at) < time
     }
 
     /// Returns whether the endpoint has answered while a call has waited elsewhere, and in far less time.

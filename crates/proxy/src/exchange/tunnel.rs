@@ -103,7 +103,7 @@ impl Tunnel {
                     let is_reset = up.end != Some(Break::Closed);
                     if is_reset && down.has_data {
                         // A client that only writes closes like that, with TLS's tickets unread.
-                        turns.count_if_suspect();
+                        turns.count_if_answer_was_due();
                     } else if is_reset || timer.poll_past(cx, deadline).is_ready() {
                         turns.count_if_given_up();
                     }

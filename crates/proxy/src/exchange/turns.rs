@@ -29,6 +29,7 @@ pub(super) struct Turns<'t> {
     /// When the client has sent its last bytes, or else has connected.
     client_spoke_at: Duration,
     client: ClientState,
+    has_instance_spoken: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,6 +50,7 @@ impl<'t> Turns<'t> {
             waiting_since: None,
             client_spoke_at: now,
             client,
+            has_instance_spoken: false,
         };
         if upstream.comparison.instances_greet.load(Ordering::Relaxed) {
             turns.begin_call(now);
@@ -72,6 +74,7 @@ impl<'t> Turns<'t> {
     }
 
     pub(super) fn instance_spoke(&mut self, now: Duration) {
+        self.has_instance_spoken = true;
         if self.unused_since.take().is_some_and(|at| now.saturating_sub(at) < PROMPT_GREETING) {
             self.upstream.comparison.instances_greet.store(true, Ordering::Relaxed);
         }
@@ -102,12 +105,14 @@ impl<'t> Turns<'t> {
         if self.waiting_since.take().is_some() && !has_given_up {
             self.target.load.silence.record_life();
         }
-        self.count_if_suspect();
+        self.count_if_answer_was_due();
     }
 
-    /// Ends a connection that does not show whether an answer was due. The instance's other calls do.
-    pub(super) fn count_if_suspect(&mut self) {
-        if self.target.load.silence.is_suspect() {
+    /// Ends a connection that does not show whether an answer was due. The instance's other calls do:
+    /// it is suspect, or it has answered others, and has not sent a byte here.
+    pub(super) fn count_if_answer_was_due(&mut self) {
+        let silence = &self.target.load.silence;
+        if silence.is_suspect() || !self.has_instance_spoken && silence.has_ever_answered() {
             self.count_if_given_up();
         }
         self.client = ClientState::Closed;

@@ -13,7 +13,7 @@ use super::Caller;
 use super::retry_state::{Attempts, NextAttempt};
 use crate::exchange::endpoint_peer::EndpointPeer;
 use crate::exchange::http2::Http2Peer;
-use crate::exchange::{Attempt, Exchange, Stop};
+use crate::exchange::{Attempt, Exchange, PROMPT_CLOSE, Stop};
 use crate::message::failure::{self, Failure};
 use crate::message::head::{Response, Version};
 use crate::message::{Break, Client, grpc};
@@ -78,7 +78,7 @@ impl Search<'_, '_> {
         loop {
             let picked = match same_instance.take() {
                 Some(picked) => picked,
-                None => unless_gone(self.exchange.client, pin!(self.attempts.next())).await??,
+                None => unless_gone(self.exchange, pin!(self.attempts.next())).await??,
             };
             let Some(mut attempt) = self.begin(picked).await? else { continue };
             // The wait for an instance is not the instance's time.
@@ -161,7 +161,7 @@ impl Search<'_, '_> {
             let versions = *route.target.versions.lock();
             if versions.tries_http2(request) {
                 let lease = pin!(route.lease_http2(pool, request.client.is_grpc));
-                match unless_gone(self.exchange.client, lease).await? {
+                match unless_gone(self.exchange, lease).await? {
                     Ok(Some((lease, is_reused))) => {
                         let head = rules.apply(&request.head, endpoint, is_secure);
                         let peer = Http2Peer::of_instance(lease, &head, request, upstream)?;
@@ -179,7 +179,16 @@ impl Search<'_, '_> {
             }
             poll_fn(|cx| Poll::Ready(check_client(self.exchange.client, cx))).await?;
             // Not cancelled with the request: impatient clients would hide an unreachable host.
-            match Box::pin(route.connect_http1()).await {
+            let (mut connecting, mut watch) =
+                (Box::pin(route.connect_http1()), CloseWatch::default());
+            let connected = poll_fn(|cx| {
+                let connected = connecting.as_mut().poll(cx);
+                if connected.is_pending() {
+                    let _ = watch.check(self.exchange, cx);
+                }
+                connected
+            });
+            match connected.await {
                 Ok(Some(stream)) => return Ok(Ok((http1(stream), false))),
                 Ok(None) => {}
                 Err(error) => return Ok(Err(error)),
@@ -347,17 +356,41 @@ fn check_client(client: &mut dyn Client, cx: &mut Context<'_>) -> Result<(), NoR
     }
 }
 
+/// Watches a client while its request waits for an instance or a connection.
+#[derive(Default)]
+struct CloseWatch {
+    since: Option<Instant>,
+    has_seen_close: bool,
+}
+
+impl CloseWatch {
+    /// Like [`check_client`]. Also counts the request as abandoned if the client leaves after a wait.
+    fn check(
+        &mut self,
+        exchange: &mut Exchange<'_>,
+        cx: &mut Context<'_>,
+    ) -> Result<(), NoResponse> {
+        let since = *self.since.get_or_insert_with(Instant::now);
+        let Poll::Ready(cause) = exchange.client.poll_closed(cx) else { return Ok(()) };
+        if !std::mem::replace(&mut self.has_seen_close, true) && since.elapsed() > PROMPT_CLOSE {
+            exchange.count_abandoned();
+        }
+        if cause == Break::Closed { Ok(()) } else { Err(NoResponse::ClientGone(cause)) }
+    }
+}
+
 /// Waits for a future, unless the client cancels its request. The caller pins the future, which
 /// would otherwise be stored twice.
 async fn unless_gone<F: Future>(
-    client: &mut dyn Client,
+    exchange: &mut Exchange<'_>,
     mut future: Pin<&mut F>,
 ) -> Result<F::Output, NoResponse> {
+    let mut watch = CloseWatch::default();
     poll_fn(|cx| {
         if let Poll::Ready(output) = future.as_mut().poll(cx) {
             return Poll::Ready(Ok(output));
         }
-        check_client(client, cx)?;
+        watch.check(exchange, cx)?;
         Poll::Pending
     })
     .await

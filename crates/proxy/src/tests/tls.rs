@@ -171,6 +171,29 @@ async fn a_tcp_instance_that_answers_no_handshake_is_suspect() {
 }
 
 #[tokio::test]
+async fn a_request_that_is_abandoned_during_the_handshake_is_an_error() {
+    let app = App::tcp("one", |stream| async move {
+        let _held = stream;
+        std::future::pending().await
+    })
+    .await;
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("ca.pem"), server_tls().0).unwrap();
+    let harness =
+        Harness::with(trusting_upstream("api", dir.path().join("ca.pem"), 0), &[&app]).await;
+    let mut client = TcpStream::connect(harness.addr).await.unwrap();
+    client.write_all(b"GET / HTTP/1.1\r\nHost: api\r\n\r\n").await.unwrap();
+    eventually("the instance has the connection", async || app.connections() == 1).await;
+    skip(Duration::from_secs(1)).await;
+    drop(client);
+    let last_error = || harness.proxy.calls(&|_| false).pop()?.last_error;
+    eventually("it is counted", async || {
+        last_error().is_some_and(|it| it.text.contains("gave up"))
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn only_other_tls_paths_restart_an_upstream() {
     let dir = tempfile::tempdir().unwrap();
     let (authority, _) = server_tls();

@@ -197,3 +197,24 @@ async fn a_client_that_only_writes_and_ends_with_a_reset_is_no_error() {
     eventually("the connection has ended", async || row().connections == 0).await;
     assert_eq!((row().counts.requests, row().counts.errors), (1, 0));
 }
+
+#[tokio::test]
+async fn a_tcp_call_has_failed_if_an_instance_that_answers_others_only_follows_its_close() {
+    let app = App::tcp("one", |mut stream| async move {
+        if stream.read_u8().await.unwrap() == b'y' {
+            stream.write_u8(b'!').await.unwrap();
+        }
+        let _ = stream.read_to_end(&mut Vec::new()).await;
+    })
+    .await;
+    let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+    for is_answered in *b"yn" {
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.write_u8(is_answered).await.unwrap();
+        let answer = timeout(Duration::from_secs(2), client.read_u8()).await;
+        assert_eq!(answer.is_ok(), is_answered == b'y');
+    }
+    let counts = || harness.proxy.calls(&|_| false).remove(0).counts;
+    eventually("one of two has failed", async || (counts().requests, counts().errors) == (2, 1))
+        .await;
+}

@@ -47,8 +47,8 @@ pub(crate) struct EndpointWatch {
     starter: UpstreamStarter,
     watch: Watch,
     last: Option<Instances>,
-    /// The instances of the last set that was not empty.
-    last_used: Vec<InstanceId>,
+    /// The instances that were in use when the upstream last began to use another one.
+    last_used: BTreeSet<InstanceId>,
     /// The instances of this node when the agent began to stop its app.
     own: Option<Vec<(Tier, Endpoint)>>,
 }
@@ -67,7 +67,7 @@ impl EndpointWatch {
             starter,
             watch,
             last: None,
-            last_used: Vec::new(),
+            last_used: BTreeSet::new(),
             own: None,
         };
         endpoint_watch.refresh();
@@ -139,8 +139,8 @@ impl EndpointWatch {
     /// Drops the instances of lost agents that others have replaced. After a failover, the former
     /// primary must get no writes while the new one is briefly away.
     fn drop_replaced(&mut self, instances: &mut Instances) {
-        if instances.eligibility == Eligibility::AgentLost && !self.last_used.is_empty() {
-            let used = BTreeSet::from_iter(self.last_used.iter());
+        let used = &self.last_used;
+        if instances.eligibility == Eligibility::AgentLost && !used.is_empty() {
             instances
                 .endpoints
                 .retain(|(tier, it)| tier.is_stale || used.contains(&instance_id(it)));
@@ -148,8 +148,13 @@ impl EndpointWatch {
                 (instances.eligibility, instances.is_guess) = Default::default();
             }
         }
-        if !instances.endpoints.is_empty() {
-            self.last_used = instances.endpoints.iter().map(|(_, it)| instance_id(it)).collect();
+        let tiers = instances.endpoints.iter().map(|(tier, _)| (tier.is_stale, tier.priority));
+        let best = tiers.clone().min();
+        let in_use = instances.endpoints.iter().zip(tiers).filter(|(_, tier)| Some(*tier) == best);
+        let in_use: BTreeSet<_> = in_use.map(|((_, it), _)| instance_id(it)).collect();
+        // A replica that has served beside a lost instance all along has not replaced it.
+        if !in_use.is_subset(used) {
+            self.last_used = in_use;
         }
     }
 

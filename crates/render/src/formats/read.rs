@@ -83,6 +83,8 @@ fn quote_inexact(json: &str) -> String {
 enum Node {
     /// A number or a boolean.
     Inferred(Value),
+    /// An integer of more than 64 bits, in any base. It keeps its text.
+    Wide,
     /// A string or null.
     Literal(Value),
     List(Vec<Node>),
@@ -107,6 +109,11 @@ impl<'de> DeserializeSeed<'de> for SecondPass<'_> {
                 let is_kept = |text: &&str| self.scalars == Scalars::AsWritten || is_inexact(text);
                 let kept = written(span, self.text).filter(is_kept);
                 Ok(kept.map_or_else(|| value.clone(), Value::from))
+            }
+            Node::Wide => {
+                let span = Spanned::<Node>::deserialize(deserializer)?.defined.span();
+                let text = written(span, self.text).map(Value::from);
+                text.ok_or_else(|| D::Error::custom("an integer has more than 64 bits"))
             }
             Node::Literal(value) => Node::deserialize(deserializer).map(|_| value.clone()),
             Node::List(_) | Node::Map(_) => deserializer.deserialize_any(self),
@@ -186,13 +193,12 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Node::Inferred(number.into()))
     }
 
-    // The second pass replaces an integer of more than 64 bits by its text.
-    fn visit_i128<E: serde::de::Error>(self, number: i128) -> Result<Node, E> {
-        self.visit_f64(number as f64)
+    fn visit_i128<E>(self, _: i128) -> Result<Node, E> {
+        Ok(Node::Wide)
     }
 
-    fn visit_u128<E: serde::de::Error>(self, number: u128) -> Result<Node, E> {
-        self.visit_f64(number as f64)
+    fn visit_u128<E>(self, _: u128) -> Result<Node, E> {
+        Ok(Node::Wide)
     }
 
     fn visit_f64<E>(self, number: f64) -> Result<Node, E> {
@@ -242,6 +248,7 @@ mod tests {
         for scalar in ["0644", "-007", "+01", "00", "0_8", HUGE, "-9223372036854775809"] {
             assert_kept(scalar, Scalars::Typed);
         }
+        assert_kept("0x0123456789abcdef0123456789abcdef", Scalars::Typed);
         let source = format!(r#"["\\",{HUGE},"\" {HUGE} \n",-{HUGE} ,1e30,18446744073709551615]"#);
         let expected =
             format!(r#"["\\","{HUGE}","\" {HUGE} \n","-{HUGE}",1e+30,18446744073709551615]"#);
