@@ -8,7 +8,7 @@ use super::machine::{Stop, check_text_len};
 use super::print::{check_nesting, text_of};
 use super::time::{RFC3339_NANO, Time};
 use super::value::{Key, Value};
-use crate::sort::sorted;
+use crate::sort::merge_sorted;
 
 /// A plain or quoted text is broken at the next space after this column.
 const WIDTH: usize = 80;
@@ -104,7 +104,7 @@ fn entries(value: &Value) -> Vec<(Value, Value)> {
         Value::Map(map) => {
             let entries = map.entries.borrow();
             let entries: Vec<(&Key, &Value)> = entries.iter().collect();
-            let entries = sorted(&entries, |(a, _), (b, _)| natural(a, b));
+            let entries = merge_sorted(&entries, &|(a, _), (b, _)| natural(a, b));
             entries.into_iter().map(|(key, value)| (key.value(), value.clone())).collect()
         }
         Value::Record(record) => {
@@ -114,7 +114,8 @@ fn entries(value: &Value) -> Vec<(Value, Value)> {
     }
 }
 
-/// Orders keys so that numbers within them count as such: `a2` is before `a10`.
+/// Orders keys so that numbers within them count as such: `a2` is before `a10`. As in Go's
+/// library, the order is not transitive: `1a` is before `2`, `2` before `10`, and `10` before `1a`.
 fn natural(a: &Key, b: &Key) -> Ordering {
     let (Key::Text(a), Key::Text(b)) = (a, b) else {
         // Texts come last.

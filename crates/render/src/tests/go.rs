@@ -131,3 +131,16 @@ fn a_file_of_the_first_release_that_is_jinja_stays_jinja() {
         assert_eq!(outcome, Outcome::Text(expected.into()), "{source}");
     }
 }
+
+#[test]
+fn to_yaml_writes_every_key_of_a_map_of_hexadecimal_ids() {
+    let ids = (1..=500_u64).map(|n| format!("i-{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+    let lines: BTreeSet<String> = ids.map(|id| format!("{id}: 1")).collect();
+    let document = lines.iter().map(String::as_str).collect::<Vec<_>>().join("\n");
+    let source = format!("{{{{ `{document}` | parseYAML | toYAML }}}}");
+    let Outcome::Text(text) = rendered(&World::new(), &source, &syntax()).outcome else {
+        panic!("the template renders no text");
+    };
+    let text = String::from_utf8(text).unwrap();
+    assert_eq!(text.lines().map(str::to_owned).collect::<BTreeSet<_>>(), lines);
+}
