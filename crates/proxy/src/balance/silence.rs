@@ -40,6 +40,9 @@ const MAX_PENALTY: Duration = Duration::from_secs(10);
 const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The same if its check is silent too, whose next answer would show a recovery for free.
 const CHECKED_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest time between trials. An open stream or an idle connection also makes them rare, and
+/// must not keep the calls from an endpoint that has recovered.
+const MAX_TRIAL_INTERVAL: Duration = Duration::from_secs(160);
 /// A peer that has answered within this time works, whatever its check says.
 pub const RECENT_ANSWER: Duration = Duration::from_secs(5);
 
@@ -140,7 +143,7 @@ impl Silence {
         }
         let min = if self.is_check_silent() { CHECKED_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
         // A client without a timeout loses a worker to each trial for good, so they grow rare.
-        pause >= min && pause >= age(now, &self.first_sent) * 3 / 4
+        pause >= (age(now, &self.first_sent) * 3 / 4).clamp(min, MAX_TRIAL_INTERVAL)
     }
 
     pub fn has_ever_answered(&self) -> bool {
@@ -341,7 +344,9 @@ mod tests {
         silence.set_check_silent(true);
         assert_eq!([(59, 3), (60, 3)].map(is_due), [false, true]);
         silence.record_pick(NOW + Duration::from_secs(60));
-        assert_eq!([(70, 0), (240, 4), (250, 4)].map(is_due), [true, false, true]);
+        assert_eq!([(70, 0), (150, 4), (220, 4)].map(is_due), [true, false, true]);
+        silence.record_pick(NOW + Duration::from_secs(3600));
+        assert_eq!([(3759, 4), (3760, 4)].map(is_due), [false, true]);
     }
 
     #[test]
