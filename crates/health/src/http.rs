@@ -277,7 +277,7 @@ impl ClientRequest {
             307 | 308 => true,
             _ => return None,
         };
-        let to = answer.headers().get(header::LOCATION)?.to_str().ok()?;
+        let to = str::from_utf8(answer.headers().get(header::LOCATION)?.as_bytes()).ok()?;
         let mut next = self.clone();
         next.url = self.url.join(to).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
         if next.address() != self.address() {

@@ -143,7 +143,7 @@ async fn an_app_of_localhost_may_listen_at_either_address() {
 #[tokio::test]
 async fn a_redirect_is_followed() {
     let target = App::start(vec![answer("200 OK", "here")]).await;
-    let to = target.url();
+    let to = format!("{}?city=Zürich", target.url());
     let moved = format!(
         "HTTP/1.1 302 Found\r\nlocation: {to}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
     );
