@@ -155,7 +155,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
         http,
         sidecar: flags.sidecar,
         namespace: flags.namespace.clone(),
-        shutdown_delay: file.shutdown_delay.map_or(Duration::ZERO, |period| period.0),
+        shutdown_delay: file.shutdown_delay.map_or(Duration::ZERO, |delay| delay.0),
         kubernetes_sync: file.kubernetes_sync.as_ref().map(SyncSection::resolve).transpose()?,
     };
     if resolved.app.is_some() && !resolved.shutdown_delay.is_zero() {

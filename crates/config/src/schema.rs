@@ -73,7 +73,7 @@ pub struct File {
     /// True if checks may run programs. Consul's name for the key is accepted too.
     #[serde(alias = "enable_script_checks", deserialize_with = "given")]
     pub exec_checks: bool,
-    pub shutdown_delay: Option<Period>,
+    pub shutdown_delay: Option<Span>,
     #[serde(deserialize_with = "given")]
     pub upstreams: Vec<UpstreamSection>,
     #[serde(deserialize_with = "given")]
