@@ -57,7 +57,14 @@ pub(super) async fn run(args: &Args) -> Result {
             None => note!("maintenance is {state} for the node {node:?}"),
         }
     }
-    let (mut maintained, reported) = maintained(&api, &node).await?;
+    let (mut maintained, reported) = match maintained(&api, &node).await {
+        // The switch has taken effect, so a deploy script must not stop here.
+        Err(error) if is_switch && !args.common.output.json => {
+            note!("cannot list maintenance: {error}");
+            return Ok(());
+        }
+        listed => listed?,
+    };
     let visibility = match &args.service {
         // Whatever is hidden concerns other instances.
         Some(id) if reads_node && api.local_instance(id).await.is_ok() => Visibility::Complete,
@@ -145,7 +152,10 @@ async fn switch(api: &Client, node: &str, args: &Args) -> Result {
 
 /// Returns the node and its instances that are in maintenance. It reads the catalog, because the
 /// agent's own list lacks what other agents have set.
-async fn maintained(api: &Client, node: &str) -> Result<(Vec<MaintenanceEntry>, Visibility)> {
+async fn maintained(
+    api: &Client,
+    node: &str,
+) -> remora_client::Result<(Vec<MaintenanceEntry>, Visibility)> {
     let checks = api.node_checks(node, Consistency::Stale).await?;
     let entries = checks.items.into_iter().filter(|check| is_maintenance(&check.id)).map(|check| {
         let Check { node, service_id, notes, .. } = check.value;
