@@ -171,6 +171,7 @@ async fn start(
         node,
         node_id: None,
         address: Ipv4Addr::LOCALHOST.to_string(),
+        address_route: None,
         meta: Default::default(),
         presence_ttl,
         services: Vec::new(),
