@@ -137,6 +137,10 @@ impl SourceReview<'_> {
 
     /// Returns another source, at the time by which the current one has proved much slower.
     async fn challenge(&self) -> Offer {
+        // The keys fill a slow link, so any source looks slow, and a switch would start them anew.
+        if self.sources.replica.awaits_keys() {
+            self.until_fitness(|_| !self.sources.replica.awaits_keys()).await;
+        }
         let started = Instant::now();
         sleep(HEAD_START).await;
         let has_leader = |offer: &Offer| fitness(&offer.status) > Fitness::Leaderless;
