@@ -320,7 +320,7 @@ impl Writer {
         self.feed_enabled = false;
     }
 
-    /// Leaves the memory budget to the agent's main replica. For a small, second one.
+    /// Leaves the memory budget to the agent's main replica. For a second one.
     pub fn exclude_from_budget(&mut self) {
         self.is_budgeted = false;
     }
