@@ -76,12 +76,7 @@ impl SourceReview<'_> {
         loop {
             let is_unfit = |fitness| match fitness {
                 Fitness::Leaderless | Fitness::Slow => true,
-                // A switch would end the transfer of the keys, and hold back the catalog for the next.
-                Fitness::Leader => {
-                    may_leave_leader
-                        && self.has_other_members()
-                        && !self.sources.replica.awaits_keys()
-                }
+                Fitness::Leader => may_leave_leader && self.has_other_members() && self.has_state(),
                 Fitness::Good => false,
             };
             let current = self.until_fitness(is_unfit).await;
@@ -102,6 +97,13 @@ impl SourceReview<'_> {
                 }
             }
         }
+    }
+
+    /// Returns whether the catalog and the keys have arrived. An earlier switch would fetch both as one
+    /// snapshot, and the catalog would stand still until that is complete.
+    fn has_state(&self) -> bool {
+        let replica = &self.sources.replica;
+        replica.snapshot().is_bootstrapped() && !replica.awaits_keys()
     }
 
     fn has_other_members(&self) -> bool {
@@ -139,7 +141,7 @@ impl SourceReview<'_> {
     async fn challenge(&self) -> Offer {
         // The keys fill a slow link, so any source looks slow, and a switch would start them anew.
         if self.sources.replica.awaits_keys() {
-            self.until_fitness(|_| !self.sources.replica.awaits_keys()).await;
+            self.until_fitness(|_| self.has_state()).await;
         }
         let started = Instant::now();
         sleep(HEAD_START).await;
