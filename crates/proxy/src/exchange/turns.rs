@@ -109,10 +109,16 @@ impl<'t> Turns<'t> {
     }
 
     /// Ends a connection that does not show whether an answer was due. The instance's other calls do:
-    /// it is suspect, or it has answered others, and has not sent a byte here.
+    /// it is suspect, or it has answered before, and nobody since this call began. One that answers
+    /// others meanwhile may also have clients that only write.
     pub(super) fn count_if_answer_was_due(&mut self) {
         let silence = &self.target.load.silence;
-        if silence.is_suspect() || !self.has_instance_spoken && silence.has_ever_answered() {
+        let has_fallen_silent = || {
+            let now = self.upstream.now();
+            let waited = now.saturating_sub(self.client_spoke_at);
+            silence.has_ever_answered() && !silence.has_answered_within(waited, now)
+        };
+        if silence.is_suspect() || !self.has_instance_spoken && has_fallen_silent() {
             self.count_if_given_up();
         }
         self.client = ClientState::Closed;

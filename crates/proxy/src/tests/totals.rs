@@ -218,3 +218,26 @@ async fn a_tcp_call_has_failed_if_an_instance_that_answers_others_only_follows_i
     eventually("one of two has failed", async || (counts().requests, counts().errors) == (2, 1))
         .await;
 }
+
+#[tokio::test]
+async fn a_client_that_only_writes_is_no_error_while_its_instance_answers_others() {
+    let app = App::tcp("one", |mut stream| async move {
+        while let Ok(byte) = stream.read_u8().await {
+            if byte == b'y' {
+                stream.write_u8(b'!').await.unwrap();
+            }
+        }
+    })
+    .await;
+    let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+    let mut writer = TcpStream::connect(harness.addr).await.unwrap();
+    writer.write_u8(b'n').await.unwrap();
+    assert!(timeout(Duration::from_secs(1), writer.read_u8()).await.is_err());
+    let mut asker = TcpStream::connect(harness.addr).await.unwrap();
+    asker.write_u8(b'y').await.unwrap();
+    asker.read_u8().await.unwrap();
+    drop((writer, asker));
+    let row = || harness.proxy.calls(&|_| false).remove(0);
+    eventually("the connections have ended", async || row().connections == 0).await;
+    assert_eq!((row().counts.requests, row().counts.errors), (2, 0));
+}
