@@ -60,7 +60,7 @@ impl Http2Limits {
     /// pass the budget to h2.
     fn frame_budget(self) -> usize {
         let budget = u64::from(self.connection_window) / SMALL_FRAME * FRAME_CHARGE;
-        usize::try_from(budget).unwrap_or(usize::MAX).min(memory::budget().limit() / 8)
+        usize::try_from(budget).unwrap_or(usize::MAX).min(memory::budget().limit() / 4)
     }
 
     pub fn h2_server(self) -> h2::server::Builder {
