@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_saphyr::granit_parser::{Event, Parser};
 use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 
 use remora_model::limits;
@@ -31,9 +32,38 @@ pub(super) fn yaml(text: &str) -> Result<Value, Stop> {
         with_snippet: false,
         budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
     };
+    let text = &quote_wide_integers(text.trim_start_matches('\u{feff}'));
     crate::yaml_merges::check(text, &options)?;
     let documents: Vec<Document<false>> = serde_saphyr::from_multiple_with_options(text, options)?;
     Ok(documents.into_iter().next().map_or(Value::Nil, |Document(value)| value))
+}
+
+/// Puts quotes around the integers that [`is_wide`] selects. Go keeps their text, and a visitor
+/// would get only the number.
+fn quote_wide_integers(text: &str) -> String {
+    let mut quoted = String::with_capacity(text.len());
+    let mut copied = 0;
+    // The deserializer reports an error of the syntax.
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
+        if let Event::Scalar { value, style, tag: None, .. } = event
+            && style.is_plain()
+            && is_wide(&value)
+            && let Some(range) = span.byte_range()
+        {
+            quoted.extend([&text[copied..range.start], "\"", &value, "\""]);
+            copied = range.end;
+        }
+    }
+    quoted + &text[copied..]
+}
+
+/// Returns whether a text is an integer of 65 to 128 bits that is not decimal, such as a secret key.
+fn is_wide(text: &str) -> bool {
+    [("0x", 16), ("0o", 8), ("0b", 2)].into_iter().any(|(prefix, radix)| {
+        let digits = text.trim_start_matches(['+', '-']).strip_prefix(prefix);
+        let number = digits.and_then(|it| u128::from_str_radix(&it.replace('_', ""), radix).ok());
+        number.is_some_and(|number| u64::try_from(number).is_err())
+    })
 }
 
 impl<'de, const IS_JSON: bool> Deserialize<'de> for Document<IS_JSON> {
@@ -71,7 +101,7 @@ impl<'de, const IS_JSON: bool> Visitor<'de> for Reader<IS_JSON> {
         }))
     }
 
-    // Go reads an integer of more than 64 bits as a float.
+    // Go reads a decimal integer of more than 64 bits as a float.
     fn visit_i128<E: serde::de::Error>(self, number: i128) -> Result<Self::Value, E> {
         self.visit_f64(number as f64)
     }

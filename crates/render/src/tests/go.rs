@@ -144,3 +144,13 @@ fn to_yaml_writes_every_key_of_a_map_of_hexadecimal_ids() {
     let text = String::from_utf8(text).unwrap();
     assert_eq!(text.lines().map(str::to_owned).collect::<BTreeSet<_>>(), lines);
 }
+
+#[test]
+fn parse_yaml_keeps_the_text_of_a_wide_hexadecimal_integer() {
+    const KEY: &str = "0xdeadbeefdeadbeefdeadbeefdeadbeef";
+    let document = format!("\u{feff}- ü\n- &a {KEY} # {KEY}\n- [*a, '{KEY}', {KEY}]\n- 0xff");
+    let source = format!("{{{{ parseYAML `{document}` }}}}");
+    let expected = format!("[ü {KEY} [{KEY} {KEY} {KEY}] 255]");
+    let outcome = rendered(&World::new(), &source, &syntax()).outcome;
+    assert_eq!(outcome, Outcome::Text(expected.into()));
+}
