@@ -335,6 +335,15 @@ impl App {
         App { name, addr, connections, requests: Arc::default(), stop }
     }
 
+    /// Accepts connections, and neither reads, writes nor closes them.
+    async fn frozen(name: &'static str) -> App {
+        App::tcp(name, |stream| async move {
+            let _held = stream;
+            std::future::pending().await
+        })
+        .await
+    }
+
     /// Closes all sockets, like `kill -9`.
     fn kill(&self) {
         self.stop.send_replace(true);

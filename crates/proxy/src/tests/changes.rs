@@ -179,11 +179,7 @@ async fn a_handover_accepts_no_client_and_waits_for_the_open_request() {
 
 #[tokio::test]
 async fn an_idle_connection_delays_shutdown_only_for_the_drain_time() {
-    let app = App::tcp("one", |stream| async move {
-        let _held = stream;
-        std::future::pending().await
-    })
-    .await;
+    let app = App::frozen("one").await;
     let mut upstream = upstream(Protocol::Tcp);
     upstream.timeouts.drain = Duration::from_millis(100);
     let harness = Harness::with(upstream, &[&app]).await;

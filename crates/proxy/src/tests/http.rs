@@ -129,11 +129,7 @@ async fn unreachable_instances_are_502_with_the_addresses() {
 
 #[tokio::test]
 async fn a_slow_instance_is_504() {
-    let app = App::tcp("one", |stream| async move {
-        let _held = stream;
-        std::future::pending().await
-    })
-    .await;
+    let app = App::frozen("one").await;
     let mut upstream = upstream(Protocol::Http);
     upstream.timeouts.response = Duration::from_millis(50);
     let harness = Harness::with(upstream, &[&app]).await;

@@ -62,11 +62,7 @@ async fn without_an_instance_the_client_is_reset() {
 
 #[tokio::test]
 async fn an_idle_connection_is_reset() {
-    let app = App::tcp("one", |stream| async move {
-        let _held = stream;
-        std::future::pending().await
-    })
-    .await;
+    let app = App::frozen("one").await;
     let mut upstream = upstream(Protocol::Tcp);
     upstream.timeouts.idle = Duration::from_millis(50);
     let harness = Harness::with(upstream, &[&app]).await;

@@ -139,10 +139,7 @@ async fn a_reload_applies_new_tls_files_at_once() {
 #[tokio::test]
 async fn a_tcp_instance_that_answers_no_handshake_is_suspect() {
     let (authority, tls) = server_tls();
-    let frozen = App::tcp("one", |stream| async move {
-        let _held = stream;
-        std::future::pending().await
-    });
+    let frozen = App::frozen("one");
     let working = App::tcp("two", move |stream| {
         let tls = tls.clone();
         async move {
@@ -172,11 +169,7 @@ async fn a_tcp_instance_that_answers_no_handshake_is_suspect() {
 
 #[tokio::test]
 async fn a_request_that_is_abandoned_during_the_handshake_is_an_error() {
-    let app = App::tcp("one", |stream| async move {
-        let _held = stream;
-        std::future::pending().await
-    })
-    .await;
+    let app = App::frozen("one").await;
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("ca.pem"), server_tls().0).unwrap();
     let harness =
