@@ -68,12 +68,12 @@ impl<'de> Visitor<'de> for Size {
         Ok(self)
     }
 
-    fn visit_i128<E: Error>(self, number: i128) -> Result<Size, E> {
-        self.visit_f64(number as f64)
+    fn visit_i128<E>(self, _: i128) -> Result<Size, E> {
+        Ok(self)
     }
 
-    fn visit_u128<E: Error>(self, number: u128) -> Result<Size, E> {
-        self.visit_f64(number as f64)
+    fn visit_u128<E>(self, _: u128) -> Result<Size, E> {
+        Ok(self)
     }
 
     fn visit_f64<E>(self, _: f64) -> Result<Size, E> {

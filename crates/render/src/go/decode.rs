@@ -13,6 +13,8 @@ use super::machine::Stop;
 use super::types::{ANY_MAP, DICT, Type};
 use super::value::{Key, Value};
 
+const RADIX_PREFIXES: [(&str, u32); 3] = [("0x", 16), ("0o", 8), ("0b", 2)];
+
 /// A document of either format. Go reads every number of JSON as a float, and maps of YAML with
 /// keys of any type.
 struct Document<const IS_JSON: bool>(Value);
@@ -41,6 +43,10 @@ pub(super) fn yaml(text: &str) -> Result<Value, Stop> {
 /// Puts quotes around the integers that [`is_wide`] selects. Go keeps their text, and a visitor
 /// would get only the number.
 fn quote_wide_integers(text: &str) -> String {
+    // Few documents have such a prefix, and the others need no further parse.
+    if !RADIX_PREFIXES.iter().any(|(prefix, _)| text.contains(prefix)) {
+        return text.to_owned();
+    }
     let mut quoted = String::with_capacity(text.len());
     let mut copied = 0;
     // The deserializer reports an error of the syntax.
@@ -59,7 +65,7 @@ fn quote_wide_integers(text: &str) -> String {
 
 /// Returns whether a text is an integer of 65 to 128 bits that is not decimal, such as a secret key.
 fn is_wide(text: &str) -> bool {
-    [("0x", 16), ("0o", 8), ("0b", 2)].into_iter().any(|(prefix, radix)| {
+    RADIX_PREFIXES.into_iter().any(|(prefix, radix)| {
         let digits = text.trim_start_matches(['+', '-']).strip_prefix(prefix);
         let number = digits.and_then(|it| u128::from_str_radix(&it.replace('_', ""), radix).ok());
         number.is_some_and(|number| u64::try_from(number).is_err())
