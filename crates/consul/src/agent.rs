@@ -30,7 +30,6 @@ use crate::filter::{Filter, schema};
 use crate::http::error::ConsulError;
 use crate::http::params::Options;
 use crate::http::{go_json, response};
-use crate::request::auth::request_token;
 use crate::request::{ConsulRequest, HttpResult, read_body};
 use crate::routes::AgentEndpoint;
 use crate::row_json::{AgentServiceJson, CheckJson, is_registered};
@@ -148,12 +147,11 @@ pub async fn register(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     for upstream in dropped_upstreams {
         tracing::warn!("{upstream}");
     }
-    done(call.frontend.registration.register(def, checks, replace).await)
+    done(call.registration().register(def, checks, replace).await)
 }
 
 fn restrict_to_caller(call: &ConsulRequest<'_>, check: &mut CheckDef) -> Result<(), Denied> {
-    let is_default_token =
-        call.secret.is_some() && request_token(&call.params, call.headers).is_none();
+    let is_default_token = call.uses_default_token();
     restrict_alias(check, &call.requester.caller, is_default_token, &call.node(), &call.own_state())
 }
 
@@ -167,7 +165,7 @@ pub async fn deregister(call: ConsulRequest<'_>) -> HttpResult {
     // The edge that has forwarded the request does not have the instance.
     if call.from_edge.is_none() {
         call.may_remove(&id)?;
-        match call.frontend.registration.deregister(&id).await {
+        match call.registration().deregister(&id).await {
             Err(RegistrationError::UnknownService(_)) => {}
             outcome => return done(outcome),
         }
@@ -195,7 +193,7 @@ pub async fn register_check(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     let mut def = definition::check(&body)?;
     call.may_check(&def)?;
     restrict_to_caller(&call, &mut def)?;
-    match call.frontend.registration.register_check(def).await {
+    match call.registration().register_check(def).await {
         Err(RegistrationError::UnknownService(id)) => {
             let text = format!("ServiceID {id:?} does not exist");
             Err(ConsulError::new(StatusCode::NOT_FOUND, text))
@@ -210,7 +208,7 @@ pub async fn deregister_check(call: ConsulRequest<'_>) -> HttpResult {
         return Err(ConsulError::internal("CheckID missing"));
     }
     call.may_report(&id)?;
-    done(call.frontend.registration.deregister_check(&id).await)
+    done(call.registration().deregister_check(&id).await)
 }
 
 /// Handles `check/pass`, `warn` and `fail`. The note becomes the check's output.

@@ -7,6 +7,7 @@ use remora_model::limits;
 use remora_state::{CatalogOp, NodeDef, State};
 
 use super::RegistrationError;
+use super::author::Author;
 use super::handle::Answer;
 use super::local_state::{Edit, LocalState};
 use super::plan::{LocalRequest, changes, defers_grace, plan, weight};
@@ -17,14 +18,14 @@ use super::scope::RowIds;
 pub(super) struct Pending {
     pub(super) request: LocalRequest,
     pub(super) answer: Option<Answer>,
-    /// A client has sent it while the cluster seemed to require no authentication.
-    pub(super) is_unauthenticated: bool,
+    /// `None` if the request relies on no permission that the cluster could withdraw.
+    pub(super) author: Option<Author>,
 }
 
 impl Pending {
     /// Returns a request of the agent itself.
     pub(super) fn own(request: LocalRequest) -> Pending {
-        Pending { request, answer: None, is_unauthenticated: false }
+        Pending { request, answer: None, author: None }
     }
 
     /// Returns whether the agent may keep the request and answer it before the catalog has it. The

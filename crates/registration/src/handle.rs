@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{SetOnce, mpsc, oneshot};
 
+use remora_access::Caller;
 use remora_cluster::{Cluster, KeepAlive, ProposeError};
 use remora_health::{ProbeTime, ProbeTimes, ProbeTrigger, Runner, TlsTable};
 use remora_lifecycle::{Backoff, Gate, ReadinessGates};
@@ -13,6 +14,7 @@ use remora_model::{CheckDef, Folded, Health, ServiceDef, limits, truncate_note};
 use remora_state::State;
 
 use super::RegistrationError;
+use super::author::Author;
 use super::latest_results::LatestResults;
 use super::plan::LocalRequest;
 use super::reload::Configured;
@@ -29,7 +31,7 @@ pub(super) type Answer = oneshot::Sender<Result<(), RegistrationError>>;
 /// A request from the handle to the worker.
 #[derive(Debug)]
 pub(super) enum Request {
-    Local(LocalRequest, Answer),
+    Local(LocalRequest, Option<Author>, Answer),
     Report { check: Arc<str>, status: Health, output: String, answer: Answer },
     ResetChecks(Answer),
     ReleaseInstances(Option<Folded>, Answer),
@@ -50,6 +52,8 @@ pub struct Registration {
     /// Set once the worker knows the registrations of the previous run.
     adopted: Arc<SetOnce<()>>,
     readiness_gates: ReadinessGates,
+    /// `None` in the agent's own handle.
+    author: Option<Author>,
 }
 
 /// The handles to this agent's probes. The worker owns their runner.
@@ -75,7 +79,15 @@ impl Registration {
         adopted: Arc<SetOnce<()>>,
         readiness_gates: ReadinessGates,
     ) -> Registration {
-        Registration { requests, node, latest, probes, adopted, readiness_gates }
+        Registration { requests, node, latest, probes, adopted, readiness_gates, author: None }
+    }
+
+    /// Returns a handle for the changes of a client, whom the caller has authorized. If they have to
+    /// wait for the cluster, they are discarded once that permission turns out to be withdrawn.
+    pub fn on_behalf_of(&self, author: Author) -> Registration {
+        // No ACL decides what the control socket may do.
+        let is_host = matches!(author, Author::Caller(Caller::Host(_)));
+        Registration { author: (!is_host).then_some(author), ..self.clone() }
     }
 
     /// Returns the table that the probes use.
@@ -272,7 +284,7 @@ impl Registration {
     }
 
     async fn submit(&self, request: LocalRequest) -> Result<(), RegistrationError> {
-        self.send(|answer| Request::Local(request, answer)).await
+        self.send(|answer| Request::Local(request, self.author.clone(), answer)).await
     }
 
     async fn send(&self, request: impl FnOnce(Answer) -> Request) -> Result<(), RegistrationError> {

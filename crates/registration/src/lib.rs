@@ -18,6 +18,8 @@
 //!   (`own_listeners.rs` in the `net` crate).
 //! * An alias check copies the output of other checks. It carries the digest of the token that
 //!   registered it, and reads with that token's rights (`alias_check`).
+//! * A client whose token was deleted could register at an agent that has not heard of that. A change
+//!   that had to wait for the cluster is judged again before it is sent (`author`).
 //! * The definition of a check is replicated to other agents, so its credentials are encrypted
 //!   before they enter the log (`published_checks`).
 
@@ -25,6 +27,7 @@ mod address_route;
 mod alias_check;
 mod app_start;
 mod approved_checks;
+mod author;
 mod catalog_update;
 mod check_ids;
 mod check_timers;
@@ -70,6 +73,7 @@ use worker::Worker;
 
 pub use alias_check::restrict_alias;
 pub use app_start::awaits_app;
+pub use author::Author;
 pub use check_ids::name_checks;
 pub use config::Config;
 pub use error::RegistrationError;

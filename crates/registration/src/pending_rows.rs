@@ -3,7 +3,7 @@
 //! For these rows the local state is the truth, whatever the catalog has. They are sent as they are
 //! then, without a comparison, so that an earlier write with an unknown outcome does not matter.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::CheckDef;
 use remora_state::CatalogOp;
 
+use super::author::Permission;
 use super::local_state::{Edit, LocalState};
 
 /// A row that was put or removed. The order of the variants is that in which they are sent.
@@ -86,6 +87,9 @@ pub(super) enum Sent {
     Refused,
 }
 
+/// The permissions on which each row relies: one for each client that has changed it.
+pub(super) type Permissions = BTreeMap<Row, Vec<Permission>>;
+
 /// Has at most `limits::PENDING_REGISTRATIONS` rows, those of one more request, and a result for
 /// each check.
 #[derive(Debug, Clone, Default)]
@@ -97,8 +101,7 @@ pub(super) struct PendingRows {
     refused: VecDeque<Row>,
     /// Those in the command in flight.
     sending: Vec<Row>,
-    /// A row was accepted from an unauthenticated caller, because the cluster seemed to be open.
-    pub(super) is_unauthenticated: bool,
+    permissions: Permissions,
 }
 
 impl PendingRows {
@@ -107,6 +110,30 @@ impl PendingRows {
             self.refused.retain(|refused| *refused != row);
         }
         self.due.insert(row);
+    }
+
+    /// Records that a pending row relies on a permission.
+    pub(super) fn require(&mut self, row: Row, permission: Permission) {
+        let permissions = self.permissions.entry(row).or_default();
+        if !permissions.contains(&permission) {
+            permissions.push(permission);
+        }
+    }
+
+    pub(super) fn permissions(&self) -> &Permissions {
+        &self.permissions
+    }
+
+    pub(super) fn permissions_in_flight(&self) -> impl Iterator<Item = &Permission> {
+        self.sending.iter().filter_map(|row| self.permissions.get(row)).flatten()
+    }
+
+    /// Gives up rows that are not in flight.
+    pub(super) fn remove(&mut self, rows: &BTreeSet<Row>) {
+        self.all.retain(|row| !rows.contains(row));
+        self.due.retain(|row| !rows.contains(row));
+        self.refused.retain(|row| !rows.contains(row));
+        self.permissions.retain(|row, _| !rows.contains(row));
     }
 
     pub(super) fn rows(&self) -> &BTreeSet<Row> {
@@ -174,12 +201,14 @@ impl PendingRows {
         for row in &rows {
             match sent {
                 _ if self.due.contains(row) => {}
-                Sent::Applied => _ = self.all.remove(row),
+                Sent::Applied => {
+                    self.all.remove(row);
+                    self.permissions.remove(row);
+                }
                 Sent::Failed => _ = self.due.insert(row.clone()),
                 Sent::Refused => self.refused.push_back(row.clone()),
             }
         }
-        self.is_unauthenticated &= !self.all.is_empty();
         rows
     }
 }

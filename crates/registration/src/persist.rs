@@ -24,8 +24,9 @@ use remora_model::{CheckDef, CheckKind, Digest, Index, ServiceDef, Source};
 use remora_state::{HistoryMark, State};
 
 use super::approved_checks::ApprovedChecks;
+use super::author::Permission;
 use super::local_state::{Check, Edit, LocalState, Service, UnsentResult};
-use super::pending_rows::Row;
+use super::pending_rows::{Permissions, Row};
 use super::plan::runs_program;
 use super::scope::{RowIds, Scope};
 use super::sync::adopted_check;
@@ -58,9 +59,11 @@ pub(super) struct PersistedServices {
     /// Those that are not among the services and checks were removed.
     #[serde(deserialize_with = "remora_cluster::if_sent")]
     pub(super) pending: BTreeSet<Row>,
-    /// As in [`PendingRows`](super::pending_rows::PendingRows).
+    /// A pending row was accepted without authentication. Files of 0.4.0 do not say which one.
     #[serde(deserialize_with = "remora_cluster::if_sent")]
-    pub(super) is_unauthenticated: bool,
+    is_unauthenticated: bool,
+    #[serde(deserialize_with = "remora_cluster::if_sent")]
+    permissions: Permissions,
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
@@ -291,15 +294,29 @@ impl PersistedServices {
                 after: 0,
             })
         });
+        let permissions = local.pending.permissions().clone();
         PersistedServices {
             node_create: local.node_create,
             history: local.history,
             results: local.unsent_results.iter().cloned().chain(pending_results).collect(),
             pending: local.pending.rows().clone(),
-            is_unauthenticated: local.pending.is_unauthenticated,
+            is_unauthenticated: permissions
+                .values()
+                .flatten()
+                .any(|it| *it == Permission::UNAUTHENTICATED),
+            permissions,
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
         }
+    }
+
+    /// Returns the permissions on which a pending row relies.
+    pub(super) fn permissions_of(&self, row: &Row) -> Vec<Permission> {
+        let is_change = !matches!(row, Row::Result(_));
+        if self.permissions.is_empty() && self.is_unauthenticated && is_change {
+            return vec![Permission::UNAUTHENTICATED];
+        }
+        self.permissions.get(row).cloned().unwrap_or_default()
     }
 
     /// Adds what the edits register. A changed definition is kept in both forms, the newer one

@@ -10,6 +10,7 @@ mod in_flight;
 mod outages;
 mod persistence;
 mod registering;
+mod revocations;
 pub mod scale;
 mod sync_properties;
 mod unit;

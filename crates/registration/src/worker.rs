@@ -36,7 +36,7 @@ mod no_space;
 mod node_key;
 mod outcome;
 mod pending;
-mod unauthenticated;
+mod revocations;
 
 use std::cell::LazyCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -60,6 +60,7 @@ use remora_state::{Outcome, Topic};
 use remora_telemetry::Metrics;
 
 use super::app_start;
+use super::author::Author;
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;
 use super::handle::{Answer, Request};
@@ -293,11 +294,13 @@ impl Worker {
             self.resume_offline();
         }
         match request {
-            Request::Local(request, answer) => {
+            Request::Local(request, author, answer) => {
                 self.has_credentials |= node_key::has_credentials(&request);
                 let is_unauthenticated = !matches!(request, LocalRequest::Configure(_))
                     && !self.cluster.own_node_snapshot().requires_authentication();
-                self.queue.push_back(Pending { request, answer: Some(answer), is_unauthenticated });
+                let author =
+                    if is_unauthenticated { Some(Author::Unauthenticated) } else { author };
+                self.queue.push_back(Pending { request, answer: Some(answer), author });
             }
             Request::Report { check, status, output, answer } => {
                 self.report(&check, status, output, answer);

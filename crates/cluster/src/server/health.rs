@@ -182,6 +182,14 @@ impl ServerProbes {
         self.newest_leader.filter(|(newest, _)| *newest > term).map(|(_, leader)| leader)
     }
 
+    /// Returns a server that answers, and keeps up with this leader.
+    pub fn follower_of(&self, leader: NodeId) -> Option<NodeId> {
+        let follows = |report: &ServerReport| {
+            report.leader.is_some_and(|(_, id)| id == leader) && report.last_contact < LEADERLESS
+        };
+        self.select(|probe| probe.report.as_ref().is_some_and(follows)).pop_first()
+    }
+
     /// Returns how long the calls to the leader have failed. Failures from before its election count
     /// only if it is known to have run then.
     pub fn leader_silence(&self, leader: NodeId, now: Instant) -> Duration {

@@ -2,7 +2,7 @@
 //!
 //! An agent registers its apps by comparing them with its node in the catalog. A server that lacks
 //! memory or disk stops applying the log, so it never sees its own writes, and after a start it may
-//! have no state at all. Such a server replicates a second, small state from the leader, as an edge
+//! have no state at all. Such a server replicates a second, small state from another one, as an edge
 //! without memory for the catalog does: its own node, and the ACLs that authorize registrations.
 //!
 //! That view serves what concerns the server's own node: registration, the drain, Consul's routes
@@ -17,6 +17,7 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::time::sleep;
 
 use remora_lifecycle::memory;
+use remora_model::NodeId;
 use remora_replica::{Replica, Writer};
 use remora_rpc::RpcChannel;
 use remora_state::{Command, Extent, LEVEL, Outcome, State};
@@ -50,15 +51,17 @@ impl Server {
     /// Proposes a change of this server's node, and waits until [`Server::own_node_snapshot`] has it.
     pub async fn write_own(&self, command: Command) -> Result<Outcome, ProposeError> {
         let (effect, index) = retry::propose(self, &command).await?;
-        let is_visible = async {
-            tokio::select! {
-                biased;
-                () = self.replica.wait_for(index) => {}
-                () = self.own_node.wait_for(index) => {}
-            }
-        };
-        retry::wait_for_entry(index, is_visible).await?;
+        retry::wait_for_entry(index, self.until_own_node_has(index)).await?;
         Ok(effect.outcome)
+    }
+
+    /// Returns once [`Server::own_node_snapshot`] includes the entry at `index`.
+    pub async fn until_own_node_has(&self, index: u64) {
+        tokio::select! {
+            biased;
+            () = self.replica.wait_for(index) => {}
+            () = self.own_node.wait_for(index) => {}
+        }
     }
 }
 
@@ -74,11 +77,11 @@ pub async fn run(server: Arc<Server>, mut writer: Writer) {
         sleep(CHECK_INTERVAL).await;
         if !may_lack_entries(&server) {
             server.is_view_too_large.store(false, Ordering::Relaxed);
-        } else if let Err(error) = follow_leader(&server, &mut applier).await {
+        } else if let Err(error) = follow(&server, &mut applier).await {
             if error.downcast_ref() == Some(&StreamError::TooLarge) {
                 server.is_view_too_large.store(true, Ordering::Relaxed);
             }
-            tracing::debug!(%error, "cannot replicate this server's node from the leader");
+            tracing::debug!(%error, "cannot replicate this server's node");
         }
     }
 }
@@ -89,21 +92,28 @@ fn may_lack_entries(server: &Server) -> bool {
     server.is_behind() || server.cluster_status().leader.is_none()
 }
 
-/// Applies one stream, until the server has caught up or another one leads.
-async fn follow_leader(
+/// Returns the leader, or a server that follows it if the leader cannot be reached. Without a leader
+/// there is no source: a view that is ahead makes this server decline the requests of edges.
+fn find_source(server: &Server) -> Option<NodeId> {
+    let leader = server.reported_leader().filter(|id| *id != server.id())?;
+    let probes = server.probes.lock();
+    Some(probes.follower_of(leader).filter(|_| !probes.answers(leader)).unwrap_or(leader))
+}
+
+/// Applies one stream, until the server has caught up or another source is better.
+async fn follow(
     server: &Server,
     applier: &mut StreamApplier,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let find_leader = || server.reported_leader().filter(|id| *id != server.id());
-    let Some(leader) = find_leader() else { return Ok(()) };
-    let Some(addr) = server.peer_addresses.addr(leader) else { return Ok(()) };
+    let Some(source) = find_source(server) else { return Ok(()) };
+    let Some(addr) = server.peer_addresses.addr(source) else { return Ok(()) };
     let request = applier.options.request_after(applier.state()).encode();
     let mut stream = server.pool.open_stream(addr, RpcChannel::Replication, request).await?;
     applier.begin();
     let applied = server.own_node_snapshot().applied().index;
     // The source sends heartbeats, so the condition is checked even in an idle cluster.
     while may_lack_entries(server)
-        && find_leader() == Some(leader)
+        && find_source(server) == Some(source)
         && let Some(frame) = stream.next_within(applier.silence()).await?
     {
         applier.take(frame)?;

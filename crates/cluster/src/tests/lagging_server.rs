@@ -142,6 +142,8 @@ async fn a_server_that_is_behind_judges_by_the_newest_acls_and_changes_nothing()
         assert!(state.authorizer(&deleted).is_err() && state.authorizer(&kept).is_ok());
     }
     assert!(s3.cluster.read_for_change().await.is_err());
+    s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(12)))).await.unwrap();
+    assert!(s3.cluster.read_own_node().await.unwrap().authorizer(&kept).is_err());
     for agent in [s3, s2, s1] {
         agent.stop().await;
     }
@@ -174,6 +176,31 @@ async fn a_server_that_accepts_no_connection_learns_of_a_revocation() {
     until("it denies the token", || s3.cluster.snapshot().authorizer(&deleted).is_err()).await;
     assert!(s3.cluster.replica.snapshot().authorizer(&deleted).is_ok(), "it has not applied that");
     assert!(s3.cluster.backend_slot.server().unwrap().is_outdated());
+    for agent in [s3, s2, s1] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_reaches_only_a_follower_learns_of_a_revocation() {
+    let (world, network) = World::with_test_network();
+    let s1 = Agent::start(server(&world)).await;
+    let secret = "11111111-2222-3333-4444-555555555555";
+    let put = AclTokenPut::new(AclId(11), Some(SecretId::Open(secret.into())));
+    s1.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
+    let (s2, s3, _) = add_two_voters(&world, &s1).await;
+    let deleted = caller_of_secret(secret);
+
+    // Otherwise the leader would hand over to the server that reaches both others.
+    let config = s3.stop().await;
+    network.block("s1", "s3");
+    network.block_one_way("s2", "s3");
+    s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(11)))).await.unwrap();
+    let s3 = Agent::start(config).await;
+    until("it has a view", || s3.cluster.own_node_snapshot().view().is_some()).await;
+    assert!(s3.cluster.snapshot().authorizer(&deleted).is_err());
+    assert!(s3.cluster.replica.snapshot().authorizer(&deleted).is_ok(), "it has not applied that");
+    assert!(s1.cluster.leader_term().is_some());
     for agent in [s3, s2, s1] {
         agent.stop().await;
     }

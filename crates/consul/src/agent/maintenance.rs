@@ -30,7 +30,7 @@ pub async fn of_node(call: ConsulRequest<'_>) -> HttpResult {
     let def = check(CheckDef::NODE_MAINTENANCE, "Node", &call);
     let response = set(&call, enable, def).await?;
     if !enable && call.own_state().check(&call.node(), CheckDef::DRAINED).is_some() {
-        call.frontend.registration.end_drain().await?;
+        call.registration().end_drain().await?;
     }
     Ok(response)
 }
@@ -59,7 +59,7 @@ fn check(id: &str, subject: &str, call: &ConsulRequest<'_>) -> CheckDef {
 /// while it is off is no error.
 async fn set(call: &ConsulRequest<'_>, enable: bool, def: CheckDef) -> HttpResult {
     call.may_check(&def)?;
-    let registration = &call.frontend.registration;
+    let registration = call.registration();
     let known = call.own_state().check(&call.node(), &def.id).cloned();
     if let Some(known) = known {
         if enable && is_in_effect(&known, &def) {

@@ -13,7 +13,7 @@ use remora_access::{
 use remora_cluster::{AuditOps as _, AuthenticatedCaller, Credential};
 use remora_http::{AuditEntry, ControlSocket, token};
 use remora_model::{CheckDef, Folded, Health, ServiceDef, Source};
-use remora_registration::RegistrationError;
+use remora_registration::{Author, Registration, RegistrationError};
 use remora_state::{CatalogOp, CheckKey, State};
 
 use super::ConsulRequest;
@@ -209,6 +209,21 @@ impl ConsulRequest<'_> {
             None => Ok(()),
             Some(_) => self.may_change(&[CatalogOp::RemoveInstance { node, id: id.into() }]),
         }
+    }
+
+    /// Returns whether the request has no token, and the agent's default token stands in.
+    pub fn uses_default_token(&self) -> bool {
+        self.secret.is_some() && request_token(&self.params, self.headers).is_none()
+    }
+
+    /// Returns the handle with which the caller changes this agent's registrations.
+    pub fn registration(&self) -> Registration {
+        let author = if self.uses_default_token() {
+            Author::DefaultToken
+        } else {
+            Author::Caller(self.requester.caller.clone())
+        };
+        self.frontend.registration.on_behalf_of(author)
     }
 
     /// Returns the state with all that is registered at this agent, even if the catalog lacks it.

@@ -22,7 +22,7 @@ fn knows(harness: &Harness, id: &str) -> bool {
     state.instance(&Folded::new(NODE), id).is_some()
 }
 
-async fn until_sent(harness: &Harness) {
+pub(super) async fn until_sent(harness: &Harness) {
     harness.until("nothing is pending", |harness| pending(harness).is_none()).await;
 }
 

@@ -71,8 +71,12 @@ impl Worker {
         self.find_credentials(state);
         self.local.unsent_results.extend(self.persisted.previous_results());
         let previous = self.persisted.previous_pending();
-        previous.pending.iter().for_each(|row| self.local.pending.insert(row.clone()));
-        self.local.pending.is_unauthenticated |= previous.is_unauthenticated;
+        for row in &previous.pending {
+            self.local.pending.insert(row.clone());
+            for permission in previous.permissions_of(row) {
+                self.local.pending.require(row.clone(), permission);
+            }
+        }
         for edit in previous.edits(&self.local, state) {
             self.edit(edit);
         }

@@ -12,7 +12,7 @@ use remora_lifecycle::{Gate, Level, subject};
 use remora_model::{NodeId, Role, Source};
 use remora_state::{CatalogOp, CommandRejected, Outcome, State};
 
-use super::{CATCH_UP_POLL, PendingProposal, Worker, no_space, unauthenticated};
+use super::{CATCH_UP_POLL, PendingProposal, Worker, no_space, revocations};
 use crate::catalog_update::CatalogUpdate;
 use crate::plan::LocalRequest;
 use crate::scope::LastComparison;
@@ -92,13 +92,16 @@ impl Worker {
         } else {
             self.persisted.persist_first(&self.local, &catalog_update.edits).boxed()
         };
-        let needs_open_cluster_check = self.needs_open_cluster_check(&catalog_update);
+        let unconfirmed = self.unconfirmed(&catalog_update, &state);
+        let has_pending_rows = catalog_update.has_pending_rows;
         let proposal = async move {
             persisted.await;
-            if needs_open_cluster_check {
-                unauthenticated::confirm_open(&cluster).await?;
+            match revocations::confirm(&cluster, &unconfirmed).await {
+                Ok(Outcome::Done) => cluster.update_node(ops, withdraws).await,
+                // A request that cannot be judged yet becomes pending, as in an outage.
+                Err(_) if !has_pending_rows => Err(ProposeError::NoLeader),
+                verdict => verdict,
             }
-            cluster.update_node(ops, withdraws).await
         };
         Some((catalog_update, Box::pin(proposal)))
     }
@@ -123,7 +126,6 @@ impl Worker {
         {
             self.compare(&mut update, state, now);
         }
-        self.discard_unauthenticated(state);
         // Pending rows go before requests, because a request may depend on one: a new check needs
         // its instance in the catalog.
         if self.local.pending.has_due() || self.pending_due_at().is_some_and(|due| due <= now) {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use remora_cluster::ProposeError;
 use remora_lifecycle::{Level, subject};
 use remora_model::{CheckKind, limits};
-use remora_state::{Outcome, State};
+use remora_state::{CommandRejected, Outcome, State};
 
 use super::Worker;
 use crate::RegistrationError;
@@ -120,12 +120,17 @@ impl Worker {
         if self.local.pending.rows().len() >= max {
             return Err(RegistrationError::Limit { what: "pending registrations", max });
         }
+        let permission = self.permission_for(pending, state);
         for edit in edits {
-            Row::of(&edit, &self.local).into_iter().for_each(|row| self.local.pending.insert(row));
+            for row in Row::of(&edit, &self.local) {
+                self.local.pending.insert(row.clone());
+                if let Some(permission) = &permission {
+                    self.local.pending.require(row, permission.clone());
+                }
+            }
             self.edit(self.local.updated(edit));
         }
         self.remember_config(&pending.request);
-        self.local.pending.is_unauthenticated |= pending.is_unauthenticated;
         Ok(())
     }
 
@@ -153,13 +158,10 @@ impl Worker {
 
     pub(super) fn handle_pending_outcome(&mut self, result: Result<Outcome, ProposeError>) {
         match result {
-            Ok(Outcome::Refused(refusal)) => {
-                if self.local.pending.finish(Sent::Refused).len() == 1 {
-                    self.sync.resend_after = Instant::now() + RESEND_PAUSE;
-                }
-                self.failures.inc();
-                self.sync.refusal = Some(refusal);
-            }
+            Ok(Outcome::Refused(refusal)) => self.handle_pending_refusal(refusal),
+            // The agent reaches the leader, but lacks its ACLs. Rows that need none, and the results
+            // of checks, must not wait for those.
+            Err(ProposeError::NotSynced) => self.resend_one_by_one(),
             Ok(_) => {
                 self.sync.backoff.reset();
                 self.sync.unseen.extend(self.local.pending.finish(Sent::Applied));
@@ -179,6 +181,27 @@ impl Worker {
             }
         }
         self.publish_pending();
+    }
+
+    fn handle_pending_refusal(&mut self, refusal: CommandRejected) {
+        let state = self.cluster.own_node_snapshot();
+        let withdrawn = match refusal {
+            CommandRejected::Denied(_) => self.withdrawn_rows(&state),
+            _ => BTreeSet::new(),
+        };
+        if withdrawn.is_empty() {
+            self.sync.refusal = Some(refusal);
+            return self.resend_one_by_one();
+        }
+        self.local.pending.finish(Sent::Failed);
+        self.discard(&withdrawn, &state);
+    }
+
+    fn resend_one_by_one(&mut self) {
+        if self.local.pending.finish(Sent::Refused).len() == 1 {
+            self.sync.resend_after = Instant::now() + RESEND_PAUSE;
+        }
+        self.failures.inc();
     }
 
     /// Shows the pending rows to readers of this agent's API, and in the status.
