@@ -127,6 +127,7 @@ fn a_revoked_edge_is_disconnected_and_cannot_rejoin_without_a_valid_token() {
         });
     };
     wait_for_report(&edge, "not rejoined the cluster");
+    wait_for_report(&edge, "The cluster refuses this agent");
     // An agent that knows only the retired bootstrap key doesn't trust this cluster any more.
     let late = Agent::launch(AgentSpec::edge("late", join));
     wait_for_report(&late, "do not chain to the trusted CA");

@@ -11,6 +11,8 @@ pub const CLUSTER: &str = "cluster";
 pub const CERTIFICATE: &str = "cluster/certificate";
 pub const LEADER: &str = "cluster/leader";
 pub const MEMBERS: &str = "cluster/members";
+/// An edge or relay whose certificate is rejected has not joined again.
+pub const ADMISSION: &str = "cluster/admission";
 /// The agent's node name is taken.
 pub const NAME_CONFLICT: &str = "cluster/name";
 /// The server runs on the data of a removed member, and so is not ready.

@@ -7,7 +7,7 @@ use remora_admin_api::{AgentStatus, BoardEntry, Kind, Level, Problem};
 use remora_cluster::{OTHER_CLUSTER, OUT_OF_MEMORY};
 use remora_lifecycle::{Subject, subject};
 
-use super::cluster::Outage;
+use super::cluster::{Outage, is_refusal};
 use super::facts::since;
 
 /// Subjects that have a problem whenever the agent cannot write.
@@ -34,6 +34,7 @@ pub(super) fn find(
             Subject::Plain(
                 subject::NAME_CONFLICT | subject::LEADER | OTHER_CLUSTER | OUT_OF_MEMORY,
             ) => outage.is_some(),
+            Subject::Plain(subject::ADMISSION) => is_refusal(entry) && outage.is_some(),
             Subject::Plain(subject::MEMBERS) => outage.is_some() || has_unreachable_nodes,
             // Upstreams have their own diagnosis, and the config allows an insecure listener.
             Subject::Upstream(_) | Subject::DeniedFallback(..) | Subject::InsecureListener(..) => {

@@ -1,6 +1,6 @@
 //! Problems of the cluster as a whole: why writes fail, or soon will.
 
-use remora_admin_api::{AgentStatus, Kind, Level, Problem};
+use remora_admin_api::{AgentStatus, BoardEntry, Kind, Level, Problem};
 use remora_cluster::{OTHER_CLUSTER, OUT_OF_MEMORY};
 use remora_lifecycle::subject;
 use remora_model::ServerFault;
@@ -60,6 +60,11 @@ fn lost_quorum(status: &AgentStatus) -> Option<Quorum> {
     Quorum::of(status).filter(|quorum| quorum.alive * 2 <= quorum.voters)
 }
 
+/// Returns whether a server was reached, and does not admit this agent again.
+pub(super) fn is_refusal(entry: &BoardEntry) -> bool {
+    entry.subject == subject::ADMISSION && entry.level == "failed"
+}
+
 pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     for (subject, headline, advice) in [
         (subject::NAME_CONFLICT, "This agent's node name is in use", ""),
@@ -72,6 +77,10 @@ pub(super) fn outage(status: &AgentStatus) -> Option<Outage> {
     }
     let servers = status.members.iter().filter(|member| member.role == "server" && !member.alive);
     let clock = clocks::advice(status, servers);
+    if let Some(entry) = status.board_problems().find(|entry| is_refusal(entry)) {
+        let headline = "The cluster refuses this agent".to_owned();
+        return Some(Outage::new(headline, &entry.text, clock.unwrap_or_default()));
+    }
     if status.id == 0 {
         let headline = "This agent has not joined its cluster".to_owned();
         let advice = "Check `cluster.join`, the join token and this agent's log.".to_owned();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard};
+use remora_lifecycle::{Backoff, Level, Repeats, StatusBoard, subject};
 use remora_state::Admission;
 
 use super::Edge;
@@ -15,7 +15,6 @@ use crate::membership::join_client::{JoinRejection, ask_servers, request_join, r
 use crate::membership::name_conflict::NameConflict;
 use crate::peer::messages::join::nonce_hash;
 
-const SUBJECT: &str = "cluster/admission";
 /// Logged for an agent that has to join again.
 const REJOIN_FAILED: &str = "the cluster has removed this agent, and does not admit it again";
 
@@ -36,7 +35,7 @@ impl Rejoin {
         let mut conflict = NameConflict::new(&self.status_board);
         loop {
             if rejected_by.borrow_and_update().is_empty() {
-                self.status_board.clear(SUBJECT);
+                self.status_board.clear(subject::ADMISSION);
                 self.edge.rejoining_as.send_if_modified(|key| key.take().is_some());
                 conflict.clear();
                 backoff.reset();
@@ -50,11 +49,11 @@ impl Rejoin {
                     tracing::info!(id = %self.edge.id(), "rejoined the cluster");
                 }
                 Err(rejection) if rejection.is_name_conflict() => {
-                    self.status_board.clear(SUBJECT);
+                    self.status_board.clear(subject::ADMISSION);
                     sleep(conflict.report(&rejection.to_string())).await;
                 }
                 Err(rejection) => {
-                    self.report(SUBJECT, &rejection, &mut repeats);
+                    self.report(subject::ADMISSION, &rejection, &mut repeats);
                     sleep(backoff.next_delay()).await;
                 }
             }
@@ -67,7 +66,11 @@ impl Rejoin {
         if repeats.is_new(&why) {
             tracing::warn!(why, "{REJOIN_FAILED}");
         }
-        self.status_board.set(subject, Level::Warning, format!("not rejoined the cluster: {why}"));
+        let level = match rejection {
+            JoinRejection::NotYet(_) => Level::Warning,
+            JoinRejection::Refused(_) => Level::Failed,
+        };
+        self.status_board.set(subject, level, format!("not rejoined the cluster: {why}"));
     }
 
     /// Asks the known servers, and those behind the names in `join`, to admit this agent.

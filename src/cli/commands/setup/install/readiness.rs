@@ -67,7 +67,7 @@ pub(super) fn judge(unready: Option<String>, status: Option<&AgentStatus>) -> Ou
                 ["cluster/token", "cluster/admission"].contains(&entry.subject.as_str());
             let waits =
                 entry.text.starts_with("waiting for ") || entry.text.contains(": waiting for ");
-            entry.level == "warning" && is_refused || is_file(entry, "warning") && waits
+            entry.level != "ok" && is_refused || is_file(entry, "warning") && waits
         }),
     };
     why.map_or(Outcome::Ready, Outcome::Pending)
