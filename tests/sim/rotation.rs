@@ -73,9 +73,9 @@ fn send(world: &mut World, host: usize, step: Step) -> Response {
     let slot = response.clone();
     world.hosts[host].spawn(async move {
         let request = match step {
-            Step::Begin => cluster.begin_rotation(None),
-            Step::Finish => cluster.finish_rotation(false),
-            Step::ForceFinish => cluster.finish_rotation(true),
+            Step::Begin => cluster.begin_rotation(None, false),
+            Step::Finish => cluster.finish_rotation(false, false),
+            Step::ForceFinish => cluster.finish_rotation(true, false),
         };
         let result = tokio::time::timeout(STEP_TIMEOUT, request).await;
         if let Ok(result) = result {

@@ -33,6 +33,9 @@ pub struct RotateRequest {
     /// The new root's private key: DER in Base64. By default, the server generates one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// Go on although the host of a removed agent may have a join token that admits any server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_token: bool,
 }
 
 /// The body of `POST /admin/agent-ca/finish`.
@@ -41,4 +44,7 @@ pub struct RotateRequest {
 pub struct FinishRequest {
     #[serde(default)]
     pub force: bool,
+    /// As in [`RotateRequest`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_token: bool,
 }

@@ -78,6 +78,9 @@ pub struct RevokeResponse {
     /// False if it can join again with its token.
     #[serde(default)]
     pub excluded: bool,
+    /// The ID of a join token with which its host can still join under another name.
+    #[serde(default)]
+    pub join_token: Option<String>,
 }
 
 /// A name that is kept from joining.

@@ -122,6 +122,9 @@ impl State {
             Change::Floor(revision) => self.apply_floor(*revision),
             Change::Token(id, row) => {
                 put_row(&mut self.tokens, id, row.as_ref().filter(|_| is_server));
+                if row.is_none() {
+                    self.names.tokens_left_behind.remove(id);
+                }
             }
             Change::Rebased(revision) => {
                 self.apply_floor(*revision);

@@ -132,7 +132,7 @@ impl Changes {
                     | Change::Name(NameChange::LostAt(..) | NameChange::AppsEnded(_))
                     | Change::Name(NameChange::Exclusion(..) | NameChange::TokenCreated(..))
                     | Change::Name(NameChange::TokenName(..) | NameChange::FormerServer(..))
-                    | Change::Name(NameChange::TokenServer(..))
+                    | Change::Name(NameChange::TokenServer(..) | NameChange::TokenLeftBehind(..))
                     | Change::Name(NameChange::TokenRegistersByPolicy(_))
             )
         };

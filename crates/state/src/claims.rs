@@ -123,6 +123,9 @@ pub enum NameChange {
     /// A member's apps have ended with its clean stop. The row lasts as long as its claim is released.
     /// Servers only, from `Feature::EndedApps` on.
     AppsEnded(NodeId),
+    /// The last removed agent whose host may hold this token, which admits any server. The row is
+    /// deleted with the token. Servers only, from `Feature::ServerTokens` on.
+    TokenLeftBehind(TokenId, Folded),
 }
 
 /// The tables of claims, of service limits, and of the tokens that members joined with.
@@ -144,6 +147,7 @@ pub(super) struct Names {
     /// A set, as a map for the sake of `table_diff`.
     pub members_by_policy: OrdMap<NodeId, ()>,
     pub apps_ended: OrdSet<NodeId>,
+    pub tokens_left_behind: OrdMap<TokenId, Folded>,
 }
 
 impl Names {
@@ -189,6 +193,9 @@ impl Names {
                 put_row(&mut self.former_servers, name, row.as_ref());
             }
             NameChange::AppsEnded(id) => _ = self.apps_ended.insert(*id),
+            NameChange::TokenLeftBehind(id, name) => {
+                self.tokens_left_behind.insert(*id, name.clone());
+            }
             NameChange::LostAt(id, index) => _ = self.lost_at.insert(*id, *index),
         }
     }

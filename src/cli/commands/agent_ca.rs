@@ -42,6 +42,8 @@ struct RotateArgs {
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = crate::cli::flags::duration)]
     wait: Duration,
     #[command(flatten)]
+    trust: TrustArgs,
+    #[command(flatten)]
     common: CommonArgs,
 }
 
@@ -51,7 +53,16 @@ struct FinishArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
+    trust: TrustArgs,
+    #[command(flatten)]
     common: CommonArgs,
+}
+
+#[derive(clap::Args)]
+struct TrustArgs {
+    /// Trust the hosts of removed agents, although their join token admits any server
+    #[arg(long)]
+    keep_token: bool,
 }
 
 pub(super) async fn run(args: &Args) -> Result {
@@ -69,7 +80,8 @@ async fn rotate(args: &RotateArgs) -> Result {
     let key = args.key.as_deref().map(read_key).transpose()?;
     let api = args.common.api.open()?;
     let begun = Instant::now();
-    let mut ca = api.rotate_agent_ca(&RotateRequest { key }).await?;
+    let mut ca =
+        api.rotate_agent_ca(&RotateRequest { key, keep_token: args.trust.keep_token }).await?;
     let next_root = ca.next_root;
     let is_awaited = |agent: &PendingAgent| agent.running || agent.role == Role::Server;
     while ca.pending.iter().any(is_awaited) && begun.elapsed() < args.wait {
@@ -92,7 +104,8 @@ async fn rotate(args: &RotateArgs) -> Result {
 async fn finish(args: &FinishArgs) -> Result {
     let api = args.common.api.open()?;
     let was_in_progress = api.agent_ca().await?.next_root.is_some();
-    let ca = api.finish_agent_ca(&FinishRequest { force: args.force }).await?;
+    let request = FinishRequest { force: args.force, keep_token: args.trust.keep_token };
+    let ca = api.finish_agent_ca(&request).await?;
     let advice = if was_in_progress {
         "Agents accept no older CA. Save a backup now: after the loss of all servers, an earlier one \
          does not bring the agents back."

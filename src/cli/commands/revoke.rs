@@ -1,5 +1,7 @@
 //! `remora revoke`: removes an agent from the cluster.
 
+use anyhow::anyhow;
+
 use remora_text::printable;
 
 use crate::cli::Result;
@@ -13,8 +15,11 @@ pub(in crate::cli) struct Args {
     /// Let a revoked agent or a removed server of this name join again
     #[arg(long)]
     undo: bool,
+    /// Succeed although the host's join token still admits it under another name
+    #[arg(long, conflicts_with = "undo")]
+    keep_token: bool,
     /// List the excluded names
-    #[arg(long, conflicts_with_all = ["node", "undo"])]
+    #[arg(long, conflicts_with_all = ["node", "undo", "keep_token"])]
     list: bool,
     #[command(flatten)]
     common: CommonArgs,
@@ -33,13 +38,21 @@ pub(super) async fn run(args: &Args) -> Result {
     }
     let response = api.revoke(name).await?;
     warn_unless_excluded(response.excluded);
-    let hint =
-        "if its host is compromised, also retire its join token: see `remora join-token list`";
     let report = match response.revoked {
         0 => format!("no agent is called {node}, so none was removed; the name is now excluded"),
-        id => format!("revoked {node} (id {id}); {hint}"),
+        id => format!("revoked {node} (id {id})"),
     };
-    args.common.output.print(&response, &report)
+    args.common.output.print(&response, &report)?;
+    // The token is not retired here: the other hosts of an app may need it to start.
+    match response.join_token.as_ref().filter(|_| !args.keep_token) {
+        Some(token) => Err(anyhow!(
+            "the host of {node} can still join under another name, with the join token {token}. Give \
+             other hosts that use it a new one, and run `remora join-token retire {token}`. If that \
+             host is trusted or destroyed, add --keep-token"
+        )
+        .into()),
+        None => Ok(()),
+    }
 }
 
 async fn list(common: &CommonArgs) -> Result {

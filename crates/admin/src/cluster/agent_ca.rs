@@ -19,17 +19,20 @@ pub(super) async fn show(parts: AdminState) -> Result<Json<AgentCa>> {
 
 pub(super) async fn rotate(parts: AdminState, body: RequestBody) -> Result<Json<AgentCa>> {
     // The parser's own error could quote the key.
-    let expected =
-        |_| ApiError::Request("the body: expected an object with at most `key`".to_owned());
+    let expected = |_| {
+        ApiError::Request(
+            "the body: expected an object with at most `key` and `keep_token`".to_owned(),
+        )
+    };
     let request: RotateRequest = parse(&body).map_err(expected)?;
     let key = request.key.map(Zeroizing::new).map(|text| parse_key(&text)).transpose()?;
-    parts.cluster.begin_rotation(key).await?;
+    parts.cluster.begin_rotation(key, request.keep_token).await?;
     Ok(describe(&parts.cluster.snapshot()))
 }
 
 pub(super) async fn finish(parts: AdminState, body: RequestBody) -> Result<Json<AgentCa>> {
     let request: FinishRequest = parse(&body)?;
-    parts.cluster.finish_rotation(request.force).await?;
+    parts.cluster.finish_rotation(request.force, request.keep_token).await?;
     Ok(describe(&parts.cluster.snapshot()))
 }
 

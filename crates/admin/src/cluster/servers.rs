@@ -127,9 +127,15 @@ pub(super) async fn revoke(
     parts: AdminState,
     Path(node): Path<String>,
 ) -> Result<Json<RevokeResponse>> {
+    // The removal erases which token the agent has joined with.
+    let before = parts.cluster.snapshot();
     let id = parts.cluster.revoke(&node).await?;
-    let revoked = id.map_or(0, |id| id.0);
-    Ok(Json(RevokeResponse { revoked, excluded: parts.cluster.excludes_removed() }))
+    let token = id.and_then(|id| before.token_for_other_names(before.agent(id)?));
+    Ok(Json(RevokeResponse {
+        revoked: id.map_or(0, |id| id.0),
+        excluded: parts.cluster.excludes_removed(),
+        join_token: token.map(|token| token.to_string()),
+    }))
 }
 
 pub(super) async fn list_exclusions(parts: AdminState) -> Result<Json<Vec<ExcludedName>>> {
@@ -146,8 +152,7 @@ pub(super) async fn undo_revoke(parts: AdminState, Path(node): Path<String>) -> 
     parts.cluster.require_server()?;
     let name = Folded::new(&node);
     let state = parts.cluster.read(Consistency::Linearizable).await?;
-    let stops_rotation = state.token_of_removed_server().is_some_and(|(server, _)| *server == name);
-    if !state.is_excluded(&name) && !stops_rotation {
+    if !state.is_excluded(&name) {
         return Err(ApiError::NotFound(format!("no removed agent is called {node}")));
     }
     parts.cluster.decide(Command::Name(NameCommand::Readmit(name))).await?;

@@ -62,12 +62,19 @@ impl UnmovedAgent {
 }
 
 impl Cluster {
-    /// Begins a rotation to `key`, or to a generated key. Does nothing if that is in progress.
-    pub fn begin_rotation(&self, key: Option<Key>) -> BoxFuture<'_, Result<(), AdminError>> {
+    /// Begins a rotation to `key`, or to a generated key. Does nothing if that is in progress. Without
+    /// `keep_token`, it fails while the host of a removed agent could join as a server.
+    pub fn begin_rotation(
+        &self,
+        key: Option<Key>,
+        keep_token: bool,
+    ) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             let (server, state) = self.read_for_rotation().await?;
             server.credentials.check_rotatable().map_err(refused)?;
-            check_removed_servers(&state)?;
+            if !keep_token {
+                check_tokens_left_behind(&state)?;
+            }
             let authority = server.credentials.authority();
             let authority =
                 authority.ok_or_else(|| refused("this cluster uses no certificates"))?;
@@ -89,12 +96,18 @@ impl Cluster {
     }
 
     /// Retires the old root, and encrypts the secrets in the state with the new key. Without `force`,
-    /// it fails if that may harm an edge or relay.
-    pub fn finish_rotation(&self, force: bool) -> BoxFuture<'_, Result<(), AdminError>> {
+    /// it fails if that may harm an edge or relay. `keep_token` is as for the beginning.
+    pub fn finish_rotation(
+        &self,
+        force: bool,
+        keep_token: bool,
+    ) -> BoxFuture<'_, Result<(), AdminError>> {
         Box::pin(async move {
             let (server, state) = self.read_for_rotation().await?;
             if let Some(root) = state.rotation().next_root() {
-                check_removed_servers(&state)?;
+                if !keep_token {
+                    check_tokens_left_behind(&state)?;
+                }
                 if !force {
                     check_harmless(&UnmovedAgent::all_of(&state))?;
                 }
@@ -137,13 +150,13 @@ fn refused(why: impl std::fmt::Display) -> AdminError {
 }
 
 /// A server that joins gets the key of the new CA, which would undo the rotation.
-fn check_removed_servers(state: &State) -> Result<(), AdminError> {
-    let Some((server, token)) = state.token_of_removed_server() else { return Ok(()) };
+fn check_tokens_left_behind(state: &State) -> Result<(), AdminError> {
+    let Some((agent, token)) = state.server_token_left_behind() else { return Ok(()) };
     Err(refused(format!(
-        "the removed server {server} may have the join token {token}, with which it could join again \
-         and get the new key. Give new tokens to the agents that use this one, or an offline token \
-         that was created with it, and run `remora join-token retire {token}`. If you trust that \
-         host, run `remora revoke --undo {server}` instead"
+        "the former host of {agent} may have the join token {token}, with which it could join as a \
+         server and get the new key. Give new tokens to the agents that use this one, or an offline \
+         token that was created with it, and run `remora join-token retire {token}`. If you trust all \
+         former hosts, add --keep-token instead"
     )))
 }
 

@@ -30,7 +30,7 @@ fn unmoved(server: &Agent) -> Vec<String> {
 }
 
 async fn begin(server: &Agent, except: &[&str]) {
-    server.cluster.begin_rotation(None).await.unwrap();
+    server.cluster.begin_rotation(None, false).await.unwrap();
     until("the agents have moved", || unmoved(server) == except).await;
 }
 
@@ -111,7 +111,7 @@ async fn the_end_of_a_rotation_closes_forged_connections_and_no_others() {
 
         begin(&servers[2], &[]).await;
         assert!(forged.iter().all(|(calls, _)| !calls.is_finished()));
-        servers[1].cluster.finish_rotation(false).await.unwrap();
+        servers[1].cluster.finish_rotation(false, false).await.unwrap();
         for agent in servers.iter().chain([&relay, &edge]) {
             pins(agent, root(&servers[1])).await;
         }
@@ -148,15 +148,15 @@ async fn a_rotation_waits_for_a_server_that_is_down_even_with_force() {
     let config = servers.pop().unwrap().stop().await;
     begin(&servers[0], &["s3"]).await;
     let next_root = servers[0].cluster.snapshot().rotation().next_root();
-    let refusal = servers[0].cluster.finish_rotation(true).await.unwrap_err().to_string();
+    let refusal = servers[0].cluster.finish_rotation(true, false).await.unwrap_err().to_string();
     assert!(refusal.contains("the server s3"), "{refusal}");
-    let other = servers[1].cluster.begin_rotation(Some(Key::generate().unwrap())).await;
+    let other = servers[1].cluster.begin_rotation(Some(Key::generate().unwrap()), false).await;
     assert!(other.unwrap_err().to_string().contains("in progress"));
 
     let returned = Agent::start(config).await;
     returned.synced().await;
     begin(&returned, &[]).await;
-    returned.cluster.finish_rotation(false).await.unwrap();
+    returned.cluster.finish_rotation(false, false).await.unwrap();
     assert_eq!(Some(root(&returned)), next_root);
 }
 
@@ -171,12 +171,15 @@ async fn a_server_that_was_removed_for_a_rotation_learns_of_that() {
     })
     .await;
     servers[0].cluster.remove_server(id).await.unwrap();
-    let refusal = servers[0].cluster.begin_rotation(None).await.unwrap_err().to_string();
+    let refusal = servers[0].cluster.begin_rotation(None, false).await.unwrap_err().to_string();
     let shared = servers[0].cluster.snapshot().identity().founding.unwrap();
     assert!(refusal.contains(&format!("join-token retire {shared}")), "{refusal}");
+    servers[0].cluster.begin_rotation(None, true).await.unwrap();
+    let refusal = servers[0].cluster.finish_rotation(true, false).await.unwrap_err().to_string();
+    assert!(refusal.contains("--keep-token"), "{refusal}");
     servers[0].cluster.decide(Command::TokenRetire(shared)).await.unwrap();
     begin(&servers[0], &[]).await;
-    servers[0].cluster.finish_rotation(false).await.unwrap();
+    servers[0].cluster.finish_rotation(false, false).await.unwrap();
     pins(&servers[1], root(&servers[0])).await;
 
     let returned = Agent::start(config).await;
@@ -196,9 +199,9 @@ async fn old_tokens_and_edges_that_were_away_outlast_rotations() {
     let config = away.stop().await;
     for _ in 0..2 {
         begin(&server, &["away"]).await;
-        let refusal = server.cluster.finish_rotation(false).await.unwrap_err().to_string();
+        let refusal = server.cluster.finish_rotation(false, false).await.unwrap_err().to_string();
         assert!(refusal.contains("have not moved to the new CA: away."), "{refusal}");
-        server.cluster.finish_rotation(true).await.unwrap();
+        server.cluster.finish_rotation(true, false).await.unwrap();
     }
     pins(&stays, root(&server)).await;
 
@@ -222,7 +225,7 @@ async fn an_edge_with_a_retired_token_cannot_return_after_the_end() {
     begin(&server, &["e1"]).await;
     assert!(!UnmovedAgent::all_of(&server.cluster.snapshot())[0].can_rejoin);
 
-    server.cluster.finish_rotation(true).await.unwrap();
+    server.cluster.finish_rotation(true, false).await.unwrap();
     let edge = Agent::start(config).await;
     sleep(Duration::from_secs(20)).await;
     assert!(!edge.cluster.cluster_status().synced);

@@ -4,7 +4,8 @@
 //! An exclusion concerns one name. Whoever has a token that admits further agents can join under
 //! another, so the queries for such tokens are here too.
 
-use remora_model::{Feature, Folded, NodeId, NodeName, Role, TokenId, limits};
+use remora_access::MANAGEMENT;
+use remora_model::{Folded, Member, NodeId, NodeName, Role, TokenId, limits};
 
 use super::change_set::ChangeSet;
 use super::{join_tokens, members};
@@ -22,6 +23,7 @@ pub(super) fn exclude(change_set: &mut ChangeSet<'_>, id: NodeId) -> Decision {
     let is_server = member.role == Role::Server;
     put(change_set, member.name.folded(), is_server.then_some(id));
     if !is_server {
+        join_tokens::mark_left_behind(change_set, member);
         return members::remove(change_set, id);
     }
     // A server has to leave Raft before it is removed.
@@ -34,17 +36,9 @@ pub(super) fn exclude_name(change_set: &mut ChangeSet<'_>, name: &NodeName) -> D
     if change_set.base().agent_named(&name.folded()).is_some() {
         return Err(CommandRejected::NameTaken(name.clone()));
     }
-    let (base, name) = (change_set.base(), name.folded());
-    // The new row does not say that this was a server, which a rotation of the CA has to know.
-    if base.supports(Feature::ServerTokens)
-        && let Some(id) = base.names.exclusions.get(&name).and_then(|row| row.server)
-        && let Some(token) = base.token_of_former_server(&name)
-    {
-        join_tokens::put_former_server(change_set, name.clone(), id, token);
-    }
     // Repeating an exclusion needs no room, and must not evict another one.
-    lift(change_set, &name);
-    put(change_set, name, None);
+    readmit(change_set, &name.folded());
+    put(change_set, name.folded(), None);
     Ok(Outcome::Done)
 }
 
@@ -54,32 +48,16 @@ fn put(change_set: &mut ChangeSet<'_>, name: Folded, server: Option<NodeId>) {
         let oldest = exclusions.iter().min_by_key(|(_, row)| row.index);
         let oldest = oldest.map(|(name, _)| name.clone());
         if let Some(oldest) = oldest {
-            lift(change_set, &oldest);
+            readmit(change_set, &oldest);
         }
     }
     let row = Exclusion { index: change_set.index(), server };
     change_set.push(Change::Name(NameChange::Exclusion(name, Some(row))));
 }
 
-fn lift(change_set: &mut ChangeSet<'_>, name: &Folded) {
+pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
     if change_set.state().is_excluded(name) {
         change_set.push(Change::Name(NameChange::Exclusion(name.clone(), None)));
-    }
-}
-
-/// Admits a name again. The operator thereby trusts its host, so that stops no rotation any more.
-pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
-    lift(change_set, name);
-    let base = change_set.base();
-    let Some(&(_, token)) = base.names.former_servers.get(name) else { return Outcome::Done };
-    // A server with a token of its own needs the row for the return that the end of its exclusion
-    // allows. Without an exclusion, the operator can only mean the rotation.
-    let is_usable = base.token(token).is_some_and(|row| !row.is_spent(change_set.stamp()));
-    let stops_rotation = base
-        .any_server_token_of(Some(token))
-        .is_some_and(|held| held == token && is_usable || !base.is_excluded(name));
-    if stops_rotation && base.supports(Feature::ServerTokens) {
-        change_set.push(Change::Name(NameChange::FormerServer(name.clone(), None)));
     }
     Outcome::Done
 }
@@ -94,34 +72,45 @@ impl State {
         self.token(token).filter(|row| !row.is_spent(self.stamp)).map(|_| token)
     }
 
-    /// Returns a removed server that may hold a join token which admits servers under any name, and
-    /// that token. Only servers know this.
-    pub fn token_of_removed_server(&self) -> Option<(&Folded, TokenId)> {
-        let recorded = self.names.former_servers.iter().map(|(name, row)| (name, Some(row.1)));
+    /// Returns a join token with which an agent's host could join under another name: a new one, or
+    /// that of another agent with this token, while that agent is down.
+    pub fn token_for_other_names(&self, agent: &Member) -> Option<TokenId> {
+        let has_other_agents = |token: TokenId| {
+            self.names.member_tokens.iter().any(|(id, own)| *own == token && *id != agent.id)
+        };
+        self.tokens_on_host(agent)
+            .filter(|row| !self.names.token_servers.contains_key(&row.def.id))
+            .find(|row| !row.is_spent(self.stamp) || has_other_agents(row.def.id))
+            .map(|row| row.def.id)
+    }
+
+    /// Returns a removed agent whose host may hold a join token that admits servers under any name,
+    /// and that token. Only servers know this.
+    pub fn server_token_left_behind(&self) -> Option<(&Folded, TokenId)> {
+        let marked = self.names.tokens_left_behind.iter().map(|(token, name)| (name, *token));
+        // Removals below `Feature::ServerTokens` have left no mark, but may have left these rows.
+        let former = self.names.former_servers.iter().map(|(name, (_, token))| (name, *token));
         let excluded = self.names.exclusions.iter().filter(|(_, row)| row.server.is_some());
-        recorded
-            .chain(excluded.map(|(name, _)| (name, None)))
-            .find_map(|(name, token)| Some((name, self.any_server_token_of(token)?)))
+        let excluded = excluded.filter_map(|(name, _)| Some((name, self.shared_token()?)));
+        marked
+            .chain(former)
+            .chain(excluded)
+            .find(|(_, token)| self.token(*token).is_some_and(|row| self.admits_any_server(row)))
     }
 
-    /// Returns a token that admits any server, and that a server with this recorded token may hold.
-    /// Any server may have the shared token: its own may never have been installed.
-    pub(super) fn any_server_token_of(&self, recorded: Option<TokenId>) -> Option<TokenId> {
-        let mut tokens = recorded.into_iter().chain(self.shared_token());
-        tokens.find(|id| self.token(*id).is_some_and(|row| self.admits_any_server(row)))
-    }
-
-    /// Returns the token that a former server of this name has. Any of them may have the shared one.
-    fn token_of_former_server(&self, name: &Folded) -> Option<TokenId> {
-        self.names.former_servers.get(name).map(|(_, token)| *token).or(self.shared_token())
+    /// Returns the join tokens that an agent's host may hold. Any server may have the shared one: the
+    /// first has not joined, and the token that another was given may never have been installed.
+    pub(super) fn tokens_on_host(&self, agent: &Member) -> impl Iterator<Item = &TokenRow> {
+        let shared = self.shared_token().filter(|_| agent.role == Role::Server);
+        self.token_of(agent.id).into_iter().chain(shared).filter_map(|id| self.token(id))
     }
 
     /// Returns the server token of `remora join-token --offline`, unless that is retired.
-    pub(super) fn shared_token(&self) -> Option<TokenId> {
+    fn shared_token(&self) -> Option<TokenId> {
         self.identity.founding.filter(|id| self.token(*id).is_some_and(TokenRow::is_shared_offline))
     }
 
-    fn admits_any_server(&self, token: &TokenRow) -> bool {
+    pub(super) fn admits_any_server(&self, token: &TokenRow) -> bool {
         token.def.role == Role::Server
             && !token.is_spent(self.stamp)
             && !self.names.token_servers.contains_key(&token.def.id)
@@ -137,7 +126,9 @@ impl State {
             }
             let limits_services =
                 self.token_services(id).is_some() || self.token_registers_by_policy(id);
-            let is_limited = self.token_policies(id).is_some() && limits_services;
+            let limits_rights =
+                self.token_policies(id).is_some_and(|ids| !ids.contains(&MANAGEMENT));
+            let is_limited = limits_rights && limits_services;
             !is_limited && !row.is_spent(self.stamp)
         })
     }

@@ -149,27 +149,33 @@ pub(super) fn put_named(
 pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
     let base = change_set.base();
     let Some(server) = base.member(id).filter(|member| member.role == Role::Server) else { return };
-    // The first server has not joined. A shared token needs no row for a return, but for a rotation.
-    let token = base.token_of(id).or(base.shared_token()).and_then(|token| base.token(token));
-    let token =
-        token.filter(|row| !row.is_shared_offline() || base.supports(Feature::ServerTokens));
-    let Some(token) = token.filter(|_| base.supports(Feature::ReturningServers)) else { return };
-    put_former_server(change_set, server.name.folded(), id, token.def.id);
-}
-
-pub(super) fn put_former_server(
-    change_set: &mut ChangeSet<'_>,
-    name: Folded,
-    id: NodeId,
-    token: TokenId,
-) {
-    let former = &change_set.base().names.former_servers;
+    mark_left_behind(change_set, server);
+    // A shared offline token is never spent, so a return with it needs no row.
+    let token = base.token_of(id).and_then(|token| base.token(token));
+    let Some(token) = token.filter(|row| !row.is_shared_offline()) else { return };
+    if !base.supports(Feature::ReturningServers) {
+        return;
+    }
+    let former = &base.names.former_servers;
     if former.len() >= limits::JOIN_TOKENS
         && let Some((oldest, _)) = former.iter().min_by_key(|(_, (id, _))| *id)
     {
         change_set.push(Change::Name(NameChange::FormerServer(oldest.clone(), None)));
     }
-    change_set.push(Change::Name(NameChange::FormerServer(name, Some((id, token)))));
+    let row = Some((id, token.def.id));
+    change_set.push(Change::Name(NameChange::FormerServer(server.name.folded(), row)));
+}
+
+/// Marks the tokens with which the host of a removed agent could join as a server. The mark is on the
+/// token, because nothing that happens to the agent's name takes the token from its host.
+pub(super) fn mark_left_behind(change_set: &mut ChangeSet<'_>, agent: &Member) {
+    let base = change_set.base();
+    if base.supports(Feature::ServerTokens) {
+        for token in base.tokens_on_host(agent).filter(|row| base.admits_any_server(row)) {
+            let mark = NameChange::TokenLeftBehind(token.def.id, agent.name.folded());
+            change_set.push(Change::Name(mark));
+        }
+    }
 }
 
 /// Ends the right of all former servers to return with their own tokens, however they were removed.
@@ -189,16 +195,13 @@ pub(super) fn forget_former_servers(change_set: &mut ChangeSet<'_>) {
     }
 }
 
-/// Forgets the token of the removed server whose name another server gets. If that one has another
-/// token, it may run on another host, so a rotation must still know what the old host may hold.
+/// Forgets the token of the removed server whose name another server gets.
 pub(super) fn forget_former_server(change_set: &mut ChangeSet<'_>, admission: &Admission) {
-    let (base, name) = (change_set.base(), admission.name.folded());
-    let former = base.names.former_servers.get(&name).filter(|_| admission.role == Role::Server);
-    let Some(&(id, token)) = former else { return };
-    let remains = base
-        .any_server_token_of(Some(token))
-        .filter(|held| admission.token != Some(*held) && base.supports(Feature::ServerTokens));
-    change_set.push(Change::Name(NameChange::FormerServer(name, remains.map(|held| (id, held)))));
+    let name = admission.name.folded();
+    if admission.role == Role::Server && change_set.base().names.former_servers.contains_key(&name)
+    {
+        change_set.push(Change::Name(NameChange::FormerServer(name, None)));
+    }
 }
 
 /// Spends the single-use token of a server that an operator removes. The server has not used it up

@@ -88,7 +88,7 @@ fn the_token_of_a_removed_first_server_admits_nobody_and_the_others_still_return
         remove(&mut store, removed);
         lose(&mut store, other);
         assert_admits_nobody(&mut store, token, &[removed, other, "n4"]);
-        assert_eq!(store.state.token_of_removed_server(), None);
+        assert_eq!(store.state.server_token_left_behind(), None);
         assert!(joins(&mut store, other, Role::Server, other_token));
         assert_eq!(store.state.unlimited_tokens().count(), 0);
     }
@@ -132,12 +132,12 @@ fn a_shared_token_admits_any_server_and_is_reported() {
     let mut store = TestStore::founded();
     assert!(joins(&mut store, "n2", Role::Server, 1));
     assert_eq!(store.state.unlimited_tokens().count(), 2);
-    assert_eq!(store.state.token_of_removed_server(), None);
+    assert_eq!(store.state.server_token_left_behind(), None);
     remove(&mut store, "n2");
-    assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new("n2"), TokenId(1))));
+    assert_eq!(store.state.server_token_left_behind(), Some((&Folded::new("n2"), TokenId(1))));
     assert!(joins(&mut store, "n2", Role::Server, 1));
     run(&mut store, Command::TokenRetire(TokenId(1)));
-    assert_eq!(store.state.token_of_removed_server(), None);
+    assert_eq!(store.state.server_token_left_behind(), None);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_token_that_was_never_installed_does_not_hide_the_shared_one() {
     assert!(joins(&mut store, "n2", Role::Server, 1));
     add(&mut store, ADDED, "n2");
     remove(&mut store, "n2");
-    assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new("n2"), TokenId(1))));
+    assert_eq!(store.state.server_token_left_behind(), Some((&Folded::new("n2"), TokenId(1))));
 }
 
 #[test]
@@ -154,12 +154,12 @@ fn revoking_a_removed_server_does_not_hide_its_shared_token() {
     let mut store = TestStore::founded();
     let revoke = |name| Command::Name(NameCommand::ExcludeName(NodeName::new(name).unwrap()));
     run(&mut store, revoke("never-a-server"));
-    assert_eq!(store.state.token_of_removed_server(), None);
+    assert_eq!(store.state.server_token_left_behind(), None);
     assert!(joins(&mut store, "n2", Role::Server, 1));
     remove(&mut store, "n2");
     run(&mut store, revoke("n2"));
     assert!(!joins(&mut store, "n2", Role::Server, 1));
-    assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new("n2"), TokenId(1))));
+    assert_eq!(store.state.server_token_left_behind(), Some((&Folded::new("n2"), TokenId(1))));
 }
 
 #[test]
@@ -181,23 +181,30 @@ fn only_the_members_at_a_rotation_can_return_after_it() {
 }
 
 #[test]
-fn every_former_server_with_a_shared_token_is_reported_until_it_is_back_or_trusted() {
-    let mut store = TestStore::founded();
-    assert!(joins(&mut store, "n2", Role::Server, 1) && joins(&mut store, "n3", Role::Server, 1));
+fn nothing_that_happens_to_a_name_hides_the_shared_token_of_its_former_host() {
     let first = founder().name.to_string();
     for name in [first.as_str(), "n2"] {
-        lose(&mut store, name);
-        assert_eq!(store.state.token_of_removed_server(), Some((&Folded::new(name), TokenId(1))));
-        assert!(joins(&mut store, name, Role::Server, 1));
-        assert_eq!(store.state.token_of_removed_server(), None);
+        for leave in [lose, remove] {
+            for successors_token in [1, ADDED] {
+                let mut store = TestStore::founded();
+                assert!(joins(&mut store, "n2", Role::Server, 1));
+                leave(&mut store, name);
+                let folded = Folded::new(name);
+                run(&mut store, Command::Name(NameCommand::Readmit(folded.clone())));
+                add(&mut store, ADDED, name);
+                assert!(joins(&mut store, name, Role::Server, successors_token));
+                run(&mut store, Command::Rotation(RotationCommand::Begin(Digest([8; 32]))));
+                assert_eq!(store.state.server_token_left_behind(), Some((&folded, TokenId(1))));
+                run(&mut store, Command::TokenRetire(TokenId(1)));
+                assert_eq!(store.state.server_token_left_behind(), None);
+                assert!(store.state.names.tokens_left_behind.is_empty());
+            }
+        }
     }
-    lose(&mut store, "n2");
-    run(&mut store, Command::Name(NameCommand::Readmit(Folded::new("n2"))));
-    assert_eq!(store.state.token_of_removed_server(), None);
 }
 
 #[test]
-fn a_successor_with_its_own_token_does_not_hide_the_shared_token_of_the_old_host() {
+fn a_successor_keeps_its_own_token_through_a_rotation() {
     // The old server is removed by `force-leave`, or only when its successor asks for the name.
     for is_removed_first in [true, false] {
         let mut store = TestStore::founded();
@@ -209,21 +216,53 @@ fn a_successor_with_its_own_token_does_not_hide_the_shared_token_of_the_old_host
             add(&mut store, ADDED, "n2");
             lose(&mut store, "n2");
         }
-        let name = Folded::new("n2");
-        assert_eq!(store.state.token_of_removed_server(), Some((&name, TokenId(1))));
         assert!(joins(&mut store, "n2", Role::Server, ADDED));
-        assert_eq!(store.state.token_of_removed_server(), Some((&name, TokenId(1))));
-        let settle = if is_removed_first {
-            Command::TokenRetire(TokenId(1))
-        } else {
-            Command::Name(NameCommand::Readmit(name))
-        };
-        run(&mut store, settle);
-        assert_eq!(store.state.token_of_removed_server(), None);
+        assert_eq!(store.state.server_token_left_behind(), Some((&Folded::new("n2"), TokenId(1))));
         run(&mut store, Command::Rotation(RotationCommand::Begin(Digest([8; 32]))));
         lose(&mut store, "n2");
-        assert!(joins(&mut store, "n2", Role::Server, ADDED), "the successor keeps its token");
+        assert!(joins(&mut store, "n2", Role::Server, ADDED));
     }
+}
+
+#[test]
+fn an_edge_leaves_a_server_token_behind_only_if_an_operator_revokes_it() {
+    let mut store = TestStore::founded();
+    for (name, token) in [("plain", 2), ("gone", 1), ("revoked", 1)] {
+        assert!(joins(&mut store, name, Role::Edge, token));
+    }
+    let revoke = |store: &mut TestStore, name| {
+        run(store, Command::Name(NameCommand::Exclude(id_of(store, name))));
+    };
+    revoke(&mut store, "plain");
+    lose(&mut store, "gone");
+    assert_eq!(store.state.server_token_left_behind(), None);
+    revoke(&mut store, "revoked");
+    let expected = Some((&Folded::new("revoked"), TokenId(1)));
+    assert_eq!(store.state.server_token_left_behind(), expected);
+}
+
+#[test]
+fn a_token_serves_other_names_while_it_has_a_use_or_another_agent() {
+    let of = |store: &TestStore, name| {
+        store.state.token_for_other_names(store.state.member_named(name).unwrap())
+    };
+    for (uses, edges, expected) in
+        [(None, 1, true), (Some(2), 1, true), (Some(2), 2, true), (Some(1), 1, false)]
+    {
+        let mut store = initialized();
+        let def = TokenDef { role: Role::Edge, ..def(ADDED) };
+        run(&mut store, Command::TokenPut(TokenPut { def, ttl: None, uses }));
+        for name in &["e1", "e2"][..edges] {
+            assert!(joins(&mut store, name, Role::Edge, ADDED));
+        }
+        assert_eq!(of(&store, "e1"), expected.then_some(TokenId(ADDED)), "{uses:?} {edges}");
+        run(&mut store, Command::TokenRetire(TokenId(ADDED)));
+        assert_eq!(of(&store, "e1"), None);
+    }
+    let mut store = initialized();
+    add(&mut store, ADDED, "n3");
+    assert_eq!(["n1", "n2", "n3"].map(|name| of(&store, name)), [None; 3]);
+    assert_eq!(of(&TestStore::founded(), "n1"), Some(TokenId(1)));
 }
 
 #[test]

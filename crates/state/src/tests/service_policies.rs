@@ -158,3 +158,13 @@ fn a_reader_cannot_take_over_the_node_of_a_host_that_is_down() {
         assert!(is_listed(&store));
     }
 }
+
+#[test]
+fn a_token_with_the_management_policy_is_listed_as_unlimited() {
+    let mut store = with_token(LEVEL, Role::Edge, READS, None);
+    let is_listed =
+        |store: &TestStore| store.state.unlimited_tokens().any(|row| row.def.id == TOKEN);
+    assert!(!is_listed(&store));
+    store.state.token_policies.insert(TOKEN, [POLICY, remora_access::MANAGEMENT].into());
+    assert!(is_listed(&store));
+}

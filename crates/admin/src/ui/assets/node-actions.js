@@ -69,7 +69,8 @@ const revocation = ({ name }) => ({
   verb: "Revoke",
   danger: true,
   line: () => remora("revoke", [name]),
-  run: () => request("POST", `/admin/revoke/${encodeURIComponent(name)}`).then(() => `Revoked ${name}`),
+  run: () => json("POST", `/admin/revoke/${encodeURIComponent(name)}`).then(({ join_token }) =>
+    join_token ? `Revoked ${name}, but its host can still join with the token ${join_token}` : `Revoked ${name}`),
 });
 
 /** @type {(member: Object) => Node} */
