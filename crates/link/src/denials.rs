@@ -50,6 +50,8 @@ impl Denials {
         }
         let instances = catalog.nodes.values().flat_map(|node| node.instances.values());
         let present: BTreeSet<Folded> = instances.map(|(def, _)| Folded::of(&def.name)).collect();
+        // A response with only the changes does not say whether it omits anything.
+        let may_hide_nodes = catalog.is_filtered || catalog.changed.is_some();
         for spelling in &config.spellings {
             let name = Folded::of(spelling);
             let denied = self.denied.get(&name);
@@ -65,7 +67,9 @@ impl Denials {
                 items.insert(Item::Node(view.node.def.name.clone()));
             }
             if items.is_empty() {
-                items.extend([Item::Service(spelling.clone()), Item::NodesOf(spelling.clone())]);
+                items.insert(Item::Service(spelling.clone()));
+                // This takes a request for each service, which is of no use if nothing is hidden.
+                items.extend(may_hide_nodes.then(|| Item::NodesOf(spelling.clone())));
                 items.extend(denied.map(|denied| denied.item.clone()));
             }
             missing.insert(name, items);

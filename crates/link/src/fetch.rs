@@ -20,7 +20,7 @@ use crate::decode::Catalog;
 use crate::denials::Denials;
 use crate::diff::lost_service;
 use crate::request::{self, Response, error};
-use crate::rights::{Item, find_denied, is_filtered};
+use crate::rights::{find_denied, is_filtered};
 use crate::{CLUSTER_HEADER, CURSOR_HEADER, Link, LinkConfig, RemoteServer};
 
 /// The route of Consul's web UI. No other returns nodes, instances and checks at one index.
@@ -142,13 +142,12 @@ impl Reader<'_> {
             let catalog = self.decode(response, origin.as_deref()).await;
             let decoding = begun.elapsed() * PAUSE_FACTOR;
             *pause = (transfer.min(MAX_TRANSFER_PAUSE) + decoding).max(MIN_PAUSE);
-            let mut catalog = Catalog { has_cursor: next.is_some(), ..catalog? };
+            let mut catalog = Catalog { has_cursor: next.is_some(), is_filtered, ..catalog? };
             if catalog.changed.is_some() && cursor.is_none() {
                 let text = "the response has only changes, but none were requested";
                 return Err(error(Invalid, text));
             }
-            if !self.add_denials(server, origin.is_some(), is_filtered, denials, &mut catalog).await
-            {
+            if !self.add_denials(server, origin.is_some(), denials, &mut catalog).await {
                 (index, cursor) = (0, None);
                 continue;
             }
@@ -218,23 +217,16 @@ impl Reader<'_> {
         &self,
         server: &dyn RemoteServer,
         is_remora: bool,
-        is_filtered: bool,
         denials: &mut Denials,
         catalog: &mut Catalog,
     ) -> bool {
         let (config, stored) = (&self.link.config, (self.stored)());
         let missing = denials.find_missing(config, &stored, catalog);
         if !denials.is_answered(&missing, Instant::now()) {
-            let mut items: BTreeSet<_> = missing.values().flatten().cloned().collect();
-            // Each of these takes a request, which is of no use if the catalog omits nothing.
-            // A response with only the changes does not say whether it does.
-            let is_filtered = is_filtered || catalog.changed.is_some();
-            let before = denials.lacking();
-            items
-                .retain(|it| is_filtered || before.contains(it) || !matches!(it, Item::NodesOf(_)));
+            let items: BTreeSet<_> = missing.values().flatten().cloned().collect();
             // A proxy may fail these questions for ever, and the other services must stay current.
             let lacking = find_denied(config, server, is_remora, &items).await;
-            let lacking = lacking.unwrap_or(before);
+            let lacking = lacking.unwrap_or_else(|_| denials.lacking());
             denials.record(missing, &lacking, Instant::now());
         }
         denials.apply(catalog, &stored, config.max_stale, Instant::now())
