@@ -42,7 +42,7 @@ struct Denied {
 }
 
 impl Denials {
-    /// Returns the listed services of which the catalog shows no instance.
+    /// Returns the listed services that would have no instance once the catalog is stored.
     pub fn find_missing(&self, config: &LinkConfig, stored: &State, catalog: &Catalog) -> Missing {
         let mut missing = Missing::new();
         if config.spellings.is_empty() {
@@ -55,23 +55,18 @@ impl Denials {
         for spelling in &config.spellings {
             let name = Folded::of(spelling);
             let denied = self.denied.get(&name);
-            // A removal among changes is real, because other rights invalidate the cursor.
-            let is_unchanged =
-                catalog.changed.is_some() && denied.is_none() && stored.has_service(name.as_str());
-            if is_unchanged || present.contains(&name) {
+            if present.contains(&name)
+                || denied.is_none() && leaves_instance(catalog, stored, &name)
+            {
                 continue;
             }
-            let mut items = BTreeSet::new();
-            for view in stored.instances(name.as_str()) {
-                items.insert(Item::Service(view.instance.def.name.clone()));
-                items.insert(Item::Node(view.node.def.name.clone()));
-            }
+            let mut items = stored_items(stored, &name);
             if items.is_empty() {
                 items.insert(Item::Service(spelling.clone()));
-                // This takes a request for each service, which is of no use if nothing is hidden.
-                items.extend(may_hide_nodes.then(|| Item::NodesOf(spelling.clone())));
-                items.extend(denied.map(|denied| denied.item.clone()));
             }
+            // This takes a request for each service, which is of no use if nothing is hidden.
+            items.extend(may_hide_nodes.then(|| Item::NodesOf(spelling.clone())));
+            items.extend(denied.map(|denied| denied.item.clone()));
             missing.insert(name, items);
         }
         missing
@@ -110,7 +105,10 @@ impl Denials {
     ) -> bool {
         let (mut kept, mut unavailable) = (BTreeSet::new(), BTreeSet::new());
         for (name, denied) in &self.denied {
-            if stored.has_service(name.as_str()) && now.duration_since(denied.since) < max_stale {
+            // If the token may read the stored instances, they were deregistered, and are dead.
+            let may_exist =
+                stored.has_service(name.as_str()) && !matches!(denied.item, Item::NodesOf(_));
+            if may_exist && now.duration_since(denied.since) < max_stale {
                 kept.insert(name.clone());
             } else {
                 unavailable.insert(name.clone());
@@ -143,6 +141,25 @@ impl Denials {
              from `services`"
         ))
     }
+}
+
+/// Returns the rights that show the stored instances of a service.
+fn stored_items(stored: &State, service: &Folded) -> BTreeSet<Item> {
+    let mut items = BTreeSet::new();
+    for view in stored.instances(service.as_str()) {
+        items.insert(Item::Service(view.instance.def.name.clone()));
+        items.insert(Item::Node(view.node.def.name.clone()));
+    }
+    items
+}
+
+/// Returns whether the catalog has only changes, and these omit a stored instance of the service.
+fn leaves_instance(catalog: &Catalog, stored: &State, service: &Folded) -> bool {
+    let Some(changed) = &catalog.changed else { return false };
+    stored.instances(service.as_str()).any(|view| {
+        let (node, id) = (&view.instance.node, &view.instance.def.id);
+        changed.get(node).is_none_or(|ids| catalog.nodes.contains_key(node) && !ids.contains(id))
+    })
 }
 
 /// Copies a stored instance into the catalog. Rows of the catalog take precedence.

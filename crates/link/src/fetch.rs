@@ -20,7 +20,7 @@ use crate::decode::Catalog;
 use crate::denials::Denials;
 use crate::diff::lost_service;
 use crate::request::{self, Response, error};
-use crate::rights::{find_denied, is_filtered};
+use crate::rights::{Item, find_denied, is_filtered};
 use crate::{CLUSTER_HEADER, CURSOR_HEADER, Link, LinkConfig, RemoteServer};
 
 /// The route of Consul's web UI. No other returns nodes, instances and checks at one index.
@@ -223,10 +223,16 @@ impl Reader<'_> {
         let (config, stored) = (&self.link.config, (self.stored)());
         let missing = denials.find_missing(config, &stored, catalog);
         if !denials.is_answered(&missing, Instant::now()) {
-            let items: BTreeSet<_> = missing.values().flatten().cloned().collect();
-            // A proxy may fail these questions for ever, and the other services must stay current.
-            let lacking = find_denied(config, server, is_remora, &items).await;
-            let lacking = lacking.unwrap_or_else(|_| denials.lacking());
+            let items = missing.values().flatten().cloned();
+            let (lookups, names): (BTreeSet<_>, BTreeSet<_>) =
+                items.partition(|item| matches!(item, Item::NodesOf(_)));
+            let mut lacking = BTreeSet::new();
+            // A proxy may fail either route for ever. The answers of the other one still count, and
+            // the other services must stay current.
+            for items in [names, lookups] {
+                let answer = find_denied(config, server, is_remora, &items).await;
+                lacking.extend(answer.unwrap_or_else(|_| &denials.lacking() & &items));
+            }
             denials.record(missing, &lacking, Instant::now());
         }
         denials.apply(catalog, &stored, config.max_stale, Instant::now())

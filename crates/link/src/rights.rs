@@ -27,7 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const FILTERED: &str = "x-consul-results-filtered-by-acls";
 const ACLS_DISABLED: &str = "ACL support disabled";
 
-/// A resource of the ACL rules, and a name in the spelling of its row.
+/// A resource of the ACL rules, and a name in the spelling of its row. The first item that a token
+/// lacks explains a denial, so the order of the variants matters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Item {
     Service(Arc<str>),

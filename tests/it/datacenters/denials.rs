@@ -26,14 +26,24 @@ fn prepare_remote(manager: &Client) -> (String, String) {
     (policy, token["SecretID"].as_str().unwrap().to_owned())
 }
 
+/// Starts a server whose link has the token, and these further settings.
+fn start_linked(remote: &Agent, token: &str, settings: &str) -> Agent {
+    let file = remote.path("link-token");
+    fs::write(&file, token).unwrap();
+    let settings = format!("{settings}, token_file: {}", file.display());
+    Agent::start(AgentSpec::server("local").with(&link_to(remote.spec.loopback, &settings)))
+}
+
+/// Returns the number of instances, or `None` if the lookup fails.
+fn count_instances(client: &Client, service: &str, datacenter: &str) -> Option<usize> {
+    let response = client.get(&format!("/v1/health/service/{service}?dc={datacenter}")).unwrap();
+    (response.status == 200).then(|| response.json().as_array().unwrap().len())
+}
+
 /// `datacenter` is the name of the other side.
 fn check_denials(manager: &Client, policy: &str, local: &Agent, datacenter: &str) {
     let client = local.client();
-    let count = |service: &str| {
-        let response = client.get(&format!("/v1/health/service/{service}?dc={datacenter}"));
-        let response = response.unwrap();
-        (response.status == 200).then(|| response.json().as_array().unwrap().len())
-    };
+    let count = |service: &str| count_instances(&client, service, datacenter);
     let is_reported = || client.get("/status").unwrap().text().contains("may not read the service");
     wait_until("both services", || count("web") == Some(1) && count("db") == Some(1));
 
@@ -73,12 +83,33 @@ fn check_denials(manager: &Client, policy: &str, local: &Agent, datacenter: &str
 fn a_service_that_a_remora_denies_is_not_absent() {
     let (remote, manager) = secured_remote();
     let (policy, token) = prepare_remote(&manager);
-    let file = remote.path("link-token");
-    fs::write(&file, token).unwrap();
-    let settings = format!("services: [web, db], token_file: {}", file.display());
-    let local =
-        Agent::start(AgentSpec::server("local").with(&link_to(remote.spec.loopback, &settings)));
+    let local = start_linked(&remote, &token, "services: [web, db]");
     check_denials(&manager, &policy, &local, "dc2");
+}
+
+#[test]
+fn a_service_that_moves_to_a_denied_node_is_never_empty() {
+    let (remote, manager) = secured_remote();
+    let (policy, token) = prepare_remote(&manager);
+    let rules = format!(
+        r#"{NODES} node "hidden" {{ policy = "deny" }} service_prefix "" {{ policy = "read" }}"#
+    );
+    put(&manager, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "link", "Rules": rules }));
+    let local = start_linked(&remote, &token, "services: [web, db]");
+    let client = local.client();
+    let count = |service: &str| count_instances(&client, service, "dc2");
+    wait_until("both services", || count("web") == Some(1) && count("db") == Some(1));
+
+    register(&manager, "hidden", "10.0.0.3", "db", "passing");
+    for service in ["db", "web"] {
+        put(&manager, "/v1/catalog/deregister", json!({ "Node": "vm", "ServiceID": service }));
+    }
+    wait_until("the failing lookup", || {
+        let instances = count("db");
+        assert_ne!(instances, Some(0));
+        instances.is_none()
+    });
+    wait_until("the service that is gone", || count("web") == Some(0));
 }
 
 #[test]

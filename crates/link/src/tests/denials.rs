@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::*;
-use crate::denials::Denials;
+use crate::denials::{Denials, Missing};
 use crate::rights::{Item, find_denied};
 
 /// A link that lists `web` and `DB`, with the catalog that it has stored.
@@ -50,6 +50,7 @@ impl Replica {
     /// Stores a response, and returns its catalog unless a whole one is needed.
     fn receive(&mut self, response: &Value, lacking: &[Item]) -> Option<Catalog> {
         let mut remote = catalog(response, &self.config);
+        remote.is_filtered = remote.changed.is_none() && !lacking.is_empty();
         let stored = self.state.link_catalog("dc2");
         let missing = self.denials.find_missing(&self.config, &stored, &remote);
         self.denials.record(missing, &lacking.iter().cloned().collect(), self.now);
@@ -62,6 +63,11 @@ impl Replica {
         let update = LinkUpdate { name: "dc2".into(), term: 1, ops, row };
         apply(&mut self.state, Command::Link(Box::new(update)));
         Some(remote)
+    }
+
+    fn find_missing(&self, response: &Value) -> Missing {
+        let remote = catalog(response, &self.config);
+        self.denials.find_missing(&self.config, &self.state.link_catalog("dc2"), &remote)
     }
 
     fn instances(&self, service: &str) -> Vec<(i32, Health)> {
@@ -128,6 +134,58 @@ fn kept_instances_go_once_the_service_is_readable_and_empty() {
     assert!(replica.receive(&json!({ "Changed": [], "Nodes": [] }), &[]).is_none());
     assert!(replica.receive(&web, &[]).unwrap().denial.is_none());
     assert!(replica.instances("db").is_empty());
+}
+
+#[test]
+fn a_service_that_moves_to_a_hidden_node_is_unavailable_at_once() {
+    let remaining = node("vm", json!([]), json!([]));
+    for response in [
+        whole(&[instance("web", 1)]),
+        json!({ "Changed": [["vm", "db"]], "Nodes": [remaining] }),
+        json!({ "Changed": [["vm", ""]], "Nodes": [] }),
+    ] {
+        let mut replica = Replica::with_both_services();
+        let received = replica.receive(&response, &[Item::NodesOf("DB".into())]).unwrap();
+        assert_eq!(received.denial.unwrap().unavailable, BTreeSet::from([Folded::new("db")]));
+        assert!(replica.instances("db").is_empty(), "{response}");
+
+        let mut replica = Replica::with_both_services();
+        assert!(replica.receive(&response, &[]).unwrap().denial.is_none(), "{response}");
+        assert!(replica.instances("db").is_empty(), "{response}");
+    }
+}
+
+#[test]
+fn changes_that_leave_an_instance_cause_no_question() {
+    let mut replica = Replica::new();
+    let both = json!([instance("web", 1), instance("db", 1)]);
+    let nodes = json!([node("a", both.clone(), json!([])), node("b", both, json!([]))]);
+    replica.receive(&nodes, &[]).unwrap();
+    let remaining = node("b", json!([]), json!([]));
+    for changes in [
+        json!({ "Changed": [["a", ""]], "Nodes": [] }),
+        json!({ "Changed": [["a", ""], ["b", ""]], "Nodes": [remaining] }),
+    ] {
+        assert!(replica.find_missing(&changes).is_empty(), "{changes}");
+    }
+}
+
+#[test]
+fn hidden_nodes_are_not_looked_up_if_the_catalog_omits_nothing() {
+    let missing = Replica::with_both_services().find_missing(&whole(&[instance("web", 1)]));
+    let expected = BTreeSet::from([Item::Service("db".into()), Item::Node("vm".into())]);
+    assert_eq!(missing, Missing::from([(Folded::new("db"), expected)]));
+}
+
+#[test]
+fn a_kept_service_stays_although_its_lookup_is_filtered_too() {
+    for item in [Item::Service("db".into()), Item::Node("vm".into())] {
+        let mut replica = Replica::with_both_services();
+        replica
+            .receive(&whole(&[instance("web", 1)]), &[item, Item::NodesOf("DB".into())])
+            .unwrap();
+        assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
+    }
 }
 
 fn reject(status: u16, text: &'static str) -> Result<Response<Body>, CallError> {
