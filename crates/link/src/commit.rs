@@ -143,10 +143,10 @@ impl Writer<'_> {
         }
         // Only the last entry declares the catalog complete.
         let last = batches.pop().unwrap_or_default();
-        let old = old.unwrap_or_else(|| Arc::new(configured.clone()));
+        let between = Arc::new(row_between(old.as_deref().unwrap_or(configured), &row));
         for ops in batches {
             let begun = Instant::now();
-            self.write(ops, Some(old.clone())).await?;
+            self.write(ops, Some(between.clone())).await?;
             // Leaves at least half of the log's time to local writes.
             sleep(begun.elapsed()).await;
         }
@@ -183,6 +183,16 @@ fn current_row(configured: &LinkRow, catalog: &Catalog, omission: Option<&str>) 
         row.services = row.services.map(|listed| Arc::new(&*listed - &denial.unavailable));
     }
     Arc::new(row)
+}
+
+/// Returns the row for all entries of a catalog but the last. A service that only one of the rows
+/// lists may lack its instances meanwhile, so its lookups must fail.
+pub fn row_between(old: &LinkRow, new: &LinkRow) -> LinkRow {
+    let services = match (&old.services, &new.services) {
+        (Some(old), Some(new)) => Some(Arc::new(&**old & &**new)),
+        (listed, None) | (None, listed) => listed.clone(),
+    };
+    LinkRow { services, ..old.clone() }
 }
 
 /// Returns the row of a link from which no new catalog has arrived.

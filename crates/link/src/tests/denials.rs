@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::*;
+use crate::commit::row_between;
 use crate::denials::{Denials, Missing};
 use crate::rights::{Item, find_denied};
 
@@ -185,6 +186,22 @@ fn a_kept_service_stays_although_its_lookup_is_filtered_too() {
             .receive(&whole(&[instance("web", 1)]), &[item, Item::NodesOf("DB".into())])
             .unwrap();
         assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
+    }
+}
+
+fn row_listing(names: Option<&[&str]>) -> LinkRow {
+    let services = names.map(|names| Arc::new(names.iter().copied().map(Folded::new).collect()));
+    let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
+    LinkRow { position: 0, services, max_stale, freshness, error: None }
+}
+
+#[test]
+fn a_service_is_unavailable_before_the_first_entry_removes_its_instances() {
+    let (all, web) = (row_listing(None), row_listing(Some(&["web"])));
+    for wider in [&all, &row_listing(Some(&["web", "db"]))] {
+        assert_eq!(row_between(wider, &web), web);
+        assert_eq!(row_between(&web, wider), web);
+        assert_eq!(row_between(wider, wider), *wider);
     }
 }
 
