@@ -82,12 +82,20 @@ impl Denials {
         self.denied.values().map(|denied| denied.item.clone()).collect()
     }
 
-    /// Records which of the rights in `missing` the token lacks.
-    pub fn record(&mut self, missing: Missing, lacking: &BTreeSet<Item>, now: Instant) {
+    /// Records which of the rights in `missing` the token lacks. `age` is that of the stored
+    /// catalog, which an outage has kept. It counts toward `max_stale`.
+    pub fn record(
+        &mut self,
+        missing: Missing,
+        lacking: &BTreeSet<Item>,
+        age: Duration,
+        now: Instant,
+    ) {
+        let last_current = now.checked_sub(age).unwrap_or(now);
         let before = std::mem::take(&mut self.denied);
         for (name, items) in &missing {
             if let Some(item) = items.intersection(lacking).next() {
-                let since = before.get(name).map_or(now, |denied| denied.since);
+                let since = before.get(name).map_or(last_current, |denied| denied.since);
                 self.denied.insert(name.clone(), Denied { item: item.clone(), since });
             }
         }

@@ -233,7 +233,8 @@ impl Reader<'_> {
                 let answer = find_denied(config, server, is_remora, &items).await;
                 lacking.extend(answer.unwrap_or_else(|_| &denials.lacking() & &items));
             }
-            denials.record(missing, &lacking, Instant::now());
+            let age = self.observed.borrow().outage().map_or(Duration::ZERO, |outage| outage.age());
+            denials.record(missing, &lacking, age, Instant::now());
         }
         denials.apply(catalog, &stored, config.max_stale, Instant::now())
     }

@@ -14,6 +14,8 @@ struct Replica {
     config: LinkConfig,
     denials: Denials,
     state: State,
+    /// The duration of the outage before the next response.
+    age: Duration,
     now: Instant,
 }
 
@@ -39,7 +41,13 @@ impl Replica {
         let mut state = State::default();
         let bootstrap = ClusterBootstrap::unshared(NodeName::new("n").unwrap());
         apply(&mut state, Command::Bootstrap(bootstrap));
-        Replica { config, denials: Denials::default(), state, now: Instant::now() }
+        Replica {
+            config,
+            denials: Denials::default(),
+            state,
+            age: Duration::ZERO,
+            now: Instant::now(),
+        }
     }
 
     fn with_both_services() -> Replica {
@@ -54,7 +62,7 @@ impl Replica {
         remote.is_filtered = remote.changed.is_none() && !lacking.is_empty();
         let stored = self.state.link_catalog("dc2");
         let missing = self.denials.find_missing(&self.config, &stored, &remote);
-        self.denials.record(missing, &lacking.iter().cloned().collect(), self.now);
+        self.denials.record(missing, &lacking.iter().cloned().collect(), self.age, self.now);
         if !self.denials.apply(&mut remote, &stored, self.config.max_stale, self.now) {
             return None;
         }
@@ -119,6 +127,16 @@ fn after_max_stale_a_denied_service_is_unavailable() {
         let denial = replica.receive(response, &lacking).unwrap().denial.unwrap();
         assert_eq!(denial.unavailable, BTreeSet::from([Folded::new("db")]));
         assert!(replica.instances("db").is_empty());
+    }
+}
+
+#[test]
+fn a_denial_does_not_revive_instances_that_have_expired_in_an_outage() {
+    for (seconds, expected) in [(59, 1), (60, 0)] {
+        let mut replica = Replica::with_both_services();
+        replica.age = Duration::from_secs(seconds);
+        replica.receive(&whole(&[instance("web", 1)]), &denied_service("db")).unwrap();
+        assert_eq!(replica.instances("db").len(), expected, "{seconds}");
     }
 }
 
