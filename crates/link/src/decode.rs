@@ -46,11 +46,11 @@ pub struct Catalog {
     pub denial: Option<Denial>,
 }
 
-/// The listed services that the link's token may not read.
+/// The services that the link's token may not read.
 #[derive(Debug)]
 pub struct Denial {
     pub text: String,
-    /// Those without instances that could stay, whose lookups must fail.
+    /// Those without instances that could stay. If they are listed, their lookups must fail.
     pub unavailable: BTreeSet<Folded>,
 }
 

@@ -1,9 +1,11 @@
-//! Decides what happens to a listed service that the link's token may not read.
+//! Decides what happens to a service that the link's token may not read.
 //!
 //! Such a service is treated like a link in an outage: its last instances stay for `max_stale`, and
-//! then its lookups fail. They never report that it has no instance. The other services stay current.
+//! the other services stay current. After that, the lookups of a listed service fail. They never
+//! report that it has no instance.
 //!
-//! A link without `services` has no denials: there, the token's policy selects the services.
+//! Without `services`, the token's policy selects the services, so a denial may be deliberate. It
+//! ends with the instances, and the service is then like any other that is not shared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use crate::rights::Item;
 /// does not show in the catalog if the service has no instance.
 const ANSWER_TTL: Duration = Duration::from_secs(5);
 
-/// The listed services without instances, each with the rights that would show its last ones.
+/// The services without instances, each with the rights that would show its last ones.
 pub type Missing = BTreeMap<Folded, BTreeSet<Item>>;
 
 /// The denied services of one link, since this leader has started it.
@@ -42,14 +44,22 @@ struct Denied {
 }
 
 impl Denials {
-    /// Returns the listed services that would have no instance once the catalog is stored.
+    /// Returns the listed or stored services that would have no instance once the catalog is stored.
     pub fn find_missing(&self, config: &LinkConfig, stored: &State, catalog: &Catalog) -> Missing {
         let mut missing = Missing::new();
-        if config.spellings.is_empty() {
-            return missing;
-        }
         let instances = catalog.nodes.values().flat_map(|node| node.instances.values());
         let present: BTreeSet<Folded> = instances.map(|(def, _)| Folded::of(&def.name)).collect();
+        if config.services.is_none() {
+            // A removal among changes is real, because other rights invalidate the cursor.
+            let mut names: BTreeSet<&Folded> = self.kept.iter().collect();
+            if catalog.changed.is_none() {
+                names.extend(stored.service_names());
+            }
+            for name in names.into_iter().filter(|name| !present.contains(*name)) {
+                missing.insert(name.clone(), stored_items(stored, name));
+            }
+            return missing;
+        }
         // A response with only the changes does not say whether it omits anything.
         let may_hide_nodes = catalog.is_filtered || catalog.changed.is_some();
         for spelling in &config.spellings {
@@ -108,7 +118,7 @@ impl Denials {
         &mut self,
         catalog: &mut Catalog,
         stored: &State,
-        max_stale: Duration,
+        config: &LinkConfig,
         now: Instant,
     ) -> bool {
         let (mut kept, mut unavailable) = (BTreeSet::new(), BTreeSet::new());
@@ -116,7 +126,7 @@ impl Denials {
             // If the token may read the stored instances, they were deregistered, and are dead.
             let may_exist =
                 stored.has_service(name.as_str()) && !matches!(denied.item, Item::NodesOf(_));
-            if may_exist && now.duration_since(denied.since) < max_stale {
+            if may_exist && now.duration_since(denied.since) < config.max_stale {
                 kept.insert(name.clone());
             } else {
                 unavailable.insert(name.clone());
@@ -129,11 +139,11 @@ impl Denials {
             keep_instance(catalog, stored, &view);
         }
         self.kept = kept;
-        catalog.denial = self.describe().map(|text| Denial { text, unavailable });
+        catalog.denial = self.describe(config).map(|text| Denial { text, unavailable });
         true
     }
 
-    fn describe(&self) -> Option<String> {
+    fn describe(&self, config: &LinkConfig) -> Option<String> {
         let (name, denied) = self.denied.first_key_value()?;
         let subject = match &denied.item {
             Item::Service(service) => format!("the service {service:.64}"),
@@ -144,9 +154,13 @@ impl Denials {
             0 => String::new(),
             count => format!(" (and {count} more)"),
         };
+        let alternative = if config.services.is_some() {
+            "remove the service from `services`"
+        } else {
+            "list the other services in `services`"
+        };
         Some(format!(
-            "the link's token may not read {subject}{others}: grant that, or remove the service \
-             from `services`"
+            "the link's token may not read {subject}{others}: grant that, or {alternative}"
         ))
     }
 }

@@ -211,7 +211,7 @@ impl Reader<'_> {
         Ok(catalog)
     }
 
-    /// Finds out which listed services are missing because the token may not read them. Returns
+    /// Finds out which services are missing because the token may not read them. Returns
     /// false if the whole catalog must be read again.
     async fn add_denials(
         &self,
@@ -236,7 +236,7 @@ impl Reader<'_> {
             let age = self.observed.borrow().outage().map_or(Duration::ZERO, |outage| outage.age());
             denials.record(missing, &lacking, age, Instant::now());
         }
-        denials.apply(catalog, &stored, config.max_stale, Instant::now())
+        denials.apply(catalog, &stored, config, Instant::now())
     }
 
     /// Hands the catalog to the writer, and returns whether that has stored all of it.

@@ -88,7 +88,7 @@ impl Reporter {
     }
 }
 
-/// Returns whether the link works, except that its token may not read a listed service.
+/// Returns whether the link works, except that its token may not read a service.
 pub fn has_denial(row: &LinkRow) -> bool {
     row.freshness == Freshness::Current
         && row.error.as_ref().is_some_and(|error| error.kind == LinkErrorKind::Rejected)
@@ -97,6 +97,9 @@ pub fn has_denial(row: &LinkRow) -> bool {
 fn problem(row: &LinkRow) -> Option<(Level, String)> {
     let (level, effect) = match row.freshness {
         Freshness::Current if row.error.is_none() => return None,
+        Freshness::Current if has_denial(row) && row.services.is_none() => {
+            (Level::Failed, "a service is not updated, and is removed after max_stale")
+        }
         Freshness::Current if has_denial(row) => {
             (Level::Failed, "a listed service is not updated, and its lookups fail after max_stale")
         }

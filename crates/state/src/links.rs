@@ -63,7 +63,7 @@ pub struct LinkError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkErrorKind {
     Unreachable,
-    /// The response has an error status, or the link's token may not read a listed service.
+    /// The response has an error status, or the link's token may not read a service.
     Rejected,
     /// The response is malformed, contradictory or too large.
     Invalid,

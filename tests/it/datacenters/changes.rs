@@ -51,7 +51,7 @@ fn random_changes_of_rows_and_rights_arrive() {
         let mut rng = StdRng::seed_from_u64(1);
         let hidden = [r#"service "private""#, r#"service "db""#, r#"node "n1""#];
         for round in 0..45 {
-            // A listed service would also count as denied if the hidden node had all its instances.
+            // A service would also count as denied if the hidden node had all its instances.
             if round == 30 {
                 for service in ["web", "db"] {
                     register(&manager, "n0", "10.0.0.9", service, "passing");
@@ -66,8 +66,8 @@ fn random_changes_of_rows_and_rights_arrive() {
             }
             (0..=round % 4).for_each(|_| change_at_random(&manager, &mut rng));
             for service in ["web", "db"] {
-                // A listed service that is denied keeps its last instances.
-                if !settings.is_empty() && service == "db" && round / 15 == 1 {
+                // A service that is denied keeps its last instances.
+                if service == "db" && round / 15 == 1 {
                     continue;
                 }
                 let expected = rows(&remote.client(), service).unwrap();

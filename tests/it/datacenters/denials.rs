@@ -1,4 +1,4 @@
-//! A listed service that the link's token may not read is an error, and is never reported as empty.
+//! A service that the link's token may not read is an error, and does not pass for an empty one.
 
 use std::io::{self, Write as _};
 use std::net::TcpStream;
@@ -85,6 +85,28 @@ fn a_service_that_a_remora_denies_is_not_absent() {
     let (policy, token) = prepare_remote(&manager);
     let local = start_linked(&remote, &token, "services: [web, db]");
     check_denials(&manager, &policy, &local, "dc2");
+}
+
+#[test]
+fn a_link_without_services_reports_a_withdrawn_service_until_max_stale() {
+    let (remote, manager) = secured_remote();
+    let (policy, token) = prepare_remote(&manager);
+    let local = start_linked(&remote, &token, "max_stale: 10s");
+    let client = local.client();
+    let count = |service: &str| count_instances(&client, service, "dc2");
+    let is_reported = || client.get("/status").unwrap().text().contains("may not read the service");
+    wait_until("both services", || count("web") == Some(1) && count("db") == Some(1));
+
+    share(&manager, &policy, &["web"]);
+    register(&manager, "second", "10.0.0.3", "web", "passing");
+    wait_until("the denial", || {
+        assert_eq!(count("db"), Some(1));
+        is_reported() && count("web") == Some(2)
+    });
+    eventually("the removal", TIMEOUT * 2, || match (count("db"), is_reported()) {
+        (Some(0), false) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Listed services that the link's token may not read.
+//! Services that the link's token may not read.
 
 use std::collections::BTreeSet;
 
@@ -56,6 +56,11 @@ impl Replica {
         replica
     }
 
+    /// Returns a link without `services` that has stored both.
+    fn unlisted() -> Replica {
+        Replica { config: config(&[]), ..Replica::with_both_services() }
+    }
+
     /// Stores a response, and returns its catalog unless a whole one is needed.
     fn receive(&mut self, response: &Value, lacking: &[Item]) -> Option<Catalog> {
         let mut remote = catalog(response, &self.config);
@@ -63,7 +68,7 @@ impl Replica {
         let stored = self.state.link_catalog("dc2");
         let missing = self.denials.find_missing(&self.config, &stored, &remote);
         self.denials.record(missing, &lacking.iter().cloned().collect(), self.age, self.now);
-        if !self.denials.apply(&mut remote, &stored, self.config.max_stale, self.now) {
+        if !self.denials.apply(&mut remote, &stored, &self.config, self.now) {
             return None;
         }
         let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
@@ -205,6 +210,46 @@ fn a_kept_service_stays_although_its_lookup_is_filtered_too() {
             .unwrap();
         assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
     }
+}
+
+#[test]
+fn a_link_without_services_keeps_a_denied_service_for_max_stale() {
+    let (web, unchanged) = (whole(&[instance("web", 2)]), json!({ "Changed": [], "Nodes": [] }));
+    for lacking in [denied_service("db"), [Item::Node("vm".into())]] {
+        let mut replica = Replica::unlisted();
+        for response in [&web, &unchanged] {
+            let denial = replica.receive(response, &lacking).unwrap().denial.unwrap();
+            assert!(denial.text.contains("service db: grant that, or list"), "{}", denial.text);
+            assert_eq!(replica.instances("web"), [(2, Health::Passing)]);
+            assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
+        }
+        replica.now += replica.config.max_stale;
+        assert!(replica.receive(&unchanged, &lacking).is_none());
+        replica.receive(&web, &lacking).unwrap();
+        assert!(replica.instances("db").is_empty());
+        // The withdrawal may be deliberate, so it must not remain an error.
+        for response in [&unchanged, &web] {
+            assert!(replica.receive(response, &lacking).unwrap().denial.is_none());
+        }
+    }
+}
+
+#[test]
+fn a_link_without_services_removes_a_deregistered_service_at_once() {
+    let remaining = node("vm", json!([]), json!([]));
+    let removal = json!({ "Changed": [["vm", "db"]], "Nodes": [remaining] });
+    assert!(Replica::unlisted().find_missing(&removal).is_empty());
+    for response in [removal, whole(&[instance("web", 1)])] {
+        let mut replica = Replica::unlisted();
+        assert!(replica.receive(&response, &[]).unwrap().denial.is_none(), "{response}");
+        assert!(replica.instances("db").is_empty(), "{response}");
+    }
+}
+
+#[test]
+fn a_link_without_services_does_not_miss_what_it_never_had() {
+    let replica = Replica { config: config(&[]), ..Replica::new() };
+    assert!(replica.find_missing(&whole(&[instance("web", 1)])).is_empty());
 }
 
 fn row_listing(names: Option<&[&str]>) -> LinkRow {
