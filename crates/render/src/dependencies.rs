@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use remora_model::{Folded, KeyListing, KeyPath, KeySource, Namespace, limits};
-use remora_state::{KeyRow, NoPath, NotHeld, State};
+use remora_state::{Extent, KeyRow, NoPath, NotHeld, State};
 
 use super::host::Host;
 
@@ -123,21 +123,35 @@ impl Session {
         datacenter: Option<&str>,
         read: Dependency,
     ) -> Result<Arc<State>, ReadRejected> {
-        let state = match datacenter.filter(|name| *name != self.datacenter()) {
+        let state = self.catalog(datacenter, &read)?;
+        let held = match read {
+            Dependency::Service(name) => state.require_service(name.as_str()),
+            // An agent that has no memory for the catalog does not know what a list contains.
+            _ if state.extent() == Extent::OwnNode => state.require_catalog(),
+            // Lists are filtered by the policies, as Consul filters them by the token. To keep the
+            // file after a rule is withdrawn would also freeze the addresses of all other services.
+            _ => Ok(()),
+        };
+        held.map_err(ReadRejected::NotHeld)?;
+        Ok(state)
+    }
+
+    /// Like [`Session::read`], but does not check that this agent holds what is read.
+    fn catalog(
+        &self,
+        datacenter: Option<&str>,
+        read: &Dependency,
+    ) -> Result<Arc<State>, ReadRejected> {
+        match datacenter.filter(|name| *name != self.datacenter()) {
             Some(name) => {
                 self.record(Dependency::Linked(name.into(), Box::new(read.clone())))?;
-                Arc::new(self.state.in_datacenter(name)?)
+                Ok(Arc::new(self.state.in_datacenter(name)?))
             }
             None => {
                 self.record(read.clone())?;
-                self.state.clone()
+                Ok(self.state.clone())
             }
-        };
-        // Lists are filtered by the policies, as Consul filters them by the token.
-        if let Dependency::Service(name) = read {
-            state.require_service(name.as_str()).map_err(ReadRejected::NotHeld)?;
         }
-        Ok(state)
     }
 
     /// Returns the services of a datacenter with their tags, sorted. Each has the name by which the
@@ -210,7 +224,7 @@ impl Session {
         datacenter: Option<&str>,
         name: &str,
     ) -> Result<Arc<State>, ReadRejected> {
-        let state = self.read(datacenter, Dependency::Nodes)?;
+        let state = self.catalog(datacenter, &Dependency::Nodes)?;
         state.require_node(name).map_err(ReadRejected::NotHeld)?;
         Ok(state)
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::limits;
+use remora_model::{Health, limits};
+use remora_state::Extent;
 
 use super::World;
 use crate::{Error, Host, NoHost, Outcome, Template};
@@ -142,5 +143,26 @@ fn an_undefined_name_is_found_without_a_rendering() {
         "{{ env(\"A\", 1) }}{{ key(\"a\") }}{{ key_or(\"a\", 1) }}{{ ls(\"a\") }}{{ service(\"a\") }}",
     ] {
         assert_eq!(check(source), None, "{source}");
+    }
+}
+
+#[test]
+fn lists_fail_only_while_the_agent_has_no_memory_for_the_catalog() {
+    let mut world = World::new();
+    world.node("n1", "10.0.0.1");
+    world.instance("n1", "web-1", Health::Passing, |_| {});
+    let (whole, agent) = (world.state.clone(), world.state.members().next().unwrap().id);
+    let lists = ["{{ services() | length }}", "{{ nodes() | length }}"];
+
+    world.state = whole.clone().into_view(agent, Extent::OwnNode).unwrap();
+    for list in lists {
+        let error = world.error(list);
+        assert!(error.contains("too little memory"), "{error}");
+    }
+    assert_eq!(world.text(r#"{{ node("n1").address }}"#), "10.0.0.1");
+
+    world.state = whole.into_view(agent, Extent::Catalog).unwrap();
+    for list in lists {
+        assert_ne!(world.text(list), "0", "{list}");
     }
 }
