@@ -343,6 +343,14 @@ fn app_lets_no_stranger_read_a_file_with_keys() {
     let config = run_ok(&server, "cat app-web/remora.yaml");
     assert!(config.contains("group: www-data") && config.contains("0640"), "{config}");
 
+    // The same holds for the entries that an edit has added.
+    let add_files =
+        "echo 'files: [{ prefix: web/, directory: /etc/web/keys }]' >> app-web/remora.yaml";
+    let (_, error) = fails(&server, &as_admin(&format!("{add_files}; {with_group} > /dev/null")));
+    assert!(error.contains("lets every user of the host read /etc/web/keys"), "{error}");
+    let add_mode = "sed -i 's|/etc/web/keys|&, mode: \"0644\"|' app-web/remora.yaml";
+    run_ok(&server, &as_admin(&format!("{add_mode}; {with_group}")));
+
     // The arguments apply to the files that have neither key.
     let files = "echo '{ service: a, keys: [a/], template: [\"t.j2:/etc/a/a\"] }' > a.yaml; \
                  echo '{ service: b, group: own, template: [\"t.j2:/etc/b/b\"] }' > b.yaml; \

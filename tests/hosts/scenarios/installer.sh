@@ -99,6 +99,10 @@ has_access www-data:600
 fails 'privileged group sudo' share --group sudo
 on $host '[ "$(id -Gn remora | grep -cwE "root|sudo")" = 0 ]'
 
+# An edit cannot show keys to every user of the host.
+fails 'may hold the values of keys' \
+    on $host 'echo "files: [{ prefix: web/, directory: /etc/web/keys }]" >>app-web/remora.yaml; app-web/install'
+
 # A failed installation leaves a file with the app that owns it.
 on $host 'echo own >/etc/web/own; chown www-data:remora /etc/web/own; chmod 0660 /etc/web/own'
 fails 'previous config is back$' share --group www-data --template color.j2:/etc/web/own

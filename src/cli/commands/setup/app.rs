@@ -16,9 +16,9 @@ use remora_config::Advertise;
 use remora_identity::{JoinToken, digest_of};
 use remora_model::{Role, host_of, limits};
 
-use super::app_plan::{Description, Plan};
+use super::app_plan::{Description, Plan, find_exposed};
 use super::{
-    CLUSTER_ID, CONFIG, DIRECTORIES, JOIN_TOKEN, TEMPLATES, install_commands, write,
+    APP_MARKER, CLUSTER_ID, CONFIG, DIRECTORIES, JOIN_TOKEN, TEMPLATES, install_commands, write,
     write_installer,
 };
 use crate::cli::commands::acl::presets::policy;
@@ -155,15 +155,14 @@ fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
 
 /// Prepares the directory before the cluster is changed. It must be empty, or from an earlier run.
 fn claim_dir(dir: &Path) -> anyhow::Result<()> {
-    let marker = ".remora-app";
     let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(
-        !is_used || dir.join(marker).exists(),
+        !is_used || dir.join(APP_MARKER).exists(),
         "{} has other files: choose another --dir",
         dir.display()
     );
     super::create_dir(dir)?;
-    fs::write(dir.join(marker), "")
+    fs::write(dir.join(APP_MARKER), "Every file with keys needs a mode.\n")
         .with_context(|| format!("cannot write to {}", dir.display()))?;
     write(dir, ".gitignore", format!("{JOIN_TOKEN}\n"))?;
     write_installer(dir)
@@ -252,16 +251,16 @@ fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An edited config is kept, so it may lack the group and mode of the new one.
+/// An edited config is kept, so it may lack the group and mode of the new one, or write further files.
 fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
     let path = dir.join(CONFIG);
     let Some(text) = read_if_present(&path)?.filter(|text| is_edited(text)) else { return Ok(()) };
     // The installer refuses an invalid config.
     let Ok(config) = remora_config::parse(&path, &text) else { return Ok(()) };
-    if let Some(file) = plan.find_exposed(&config.templates) {
+    if let Some(file) = find_exposed(&config, |_| plan.reads_keys) {
         bail!(
             "{} was edited, and lets every user of the host read {}: add the `group` and `mode` of \
-             --group or --mode to that template",
+             --group or --mode to that entry",
             path.display(),
             file.display()
         );

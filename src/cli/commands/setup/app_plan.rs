@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use remora_config::{Advertise, Flags, Service, TemplateSection, UpstreamSection};
+use remora_config::{Advertise, File, Flags, Service, TemplateSection, UpstreamSection};
 use remora_model::validate_service_name;
 
 use crate::cli::commands::agent::entries::{
@@ -100,7 +100,7 @@ pub(super) struct Plan {
     templates: Vec<TemplateSection>,
     /// True if any app may read keys, or any template tries to. The edge renders every template with
     /// the rights of all apps.
-    reads_keys: bool,
+    pub reads_keys: bool,
     app_ports: BTreeSet<i32>,
     /// Each with the argument that specifies it.
     upstream_ports: BTreeMap<i32, String>,
@@ -197,23 +197,17 @@ impl Plan {
 
     /// Fails if every user of the host could read a file that may have the values of keys.
     pub fn check_access(&self) -> Result<()> {
-        if let Some(file) = self.find_exposed(&self.templates) {
+        if self.reads_keys
+            && let Some(template) = self.templates.iter().find(|template| template.mode.is_none())
+        {
             bail!(
                 "{} may hold the values of keys: specify who can read it. Add --group GROUP for the \
                  app's group, or --mode 0644 for every user of the host. In an app's file, the keys \
                  are `group` and `mode`",
-                file.display()
+                template.destination.display()
             );
         }
         Ok(())
-    }
-
-    /// Returns a file of this plan that may hold the values of keys, and has no mode in `templates`.
-    pub fn find_exposed<'a>(&self, templates: &'a [TemplateSection]) -> Option<&'a Path> {
-        let exposed =
-            templates.iter().filter(|template| self.reads_keys && template.mode.is_none());
-        let mut files = exposed.map(|template| template.destination.as_path());
-        files.find(|file| self.templates.iter().any(|own| own.destination.as_path() == *file))
     }
 
     /// Checks the config as an agent does, except for what depends on its host.
@@ -275,10 +269,38 @@ fn rule(resource: &str, name: &str, level: &str) -> String {
     format!("{resource} {} {{ policy = \"{level}\" }}\n", json!(name))
 }
 
+/// Returns a file or directory of the config that may hold the values of keys, and has no mode.
+pub(super) fn find_exposed(
+    config: &File,
+    may_hold_keys: impl Fn(&TemplateSection) -> bool,
+) -> Option<&Path> {
+    for template in &config.templates {
+        if template.mode.is_none() && may_hold_keys(template) {
+            return Some(template.destination.as_path());
+        }
+    }
+    let mut exposed = config.files.iter().filter(|entry| entry.mode.is_none());
+    exposed.find_map(|entry| entry.directory.as_deref().or(entry.file.as_deref()))
+}
+
+/// Returns whether a template calls a function that reads keys. Its source must be on this machine.
+pub(super) fn reads_keys(template: &TemplateSection) -> bool {
+    let source = template.source.as_ref().and_then(|source| fs::read(source).ok());
+    let mut text = String::from_utf8_lossy(&source.unwrap_or_default()).into_owned();
+    text.push_str(template.contents.as_deref().unwrap_or_default());
+    if let Some(delimiter) = &template.left_delimiter {
+        text = text.replace(delimiter.as_str(), "{{");
+    }
+    if let Some(list) = &template.for_each {
+        text = format!("{{{{ {list} }}}}{text}");
+    }
+    calls_key_function(&text)
+}
+
 /// Returns whether a template in either syntax calls a function that reads keys. A trial rendering
 /// would miss those in loops and conditions, and would run the template's plugins on this machine.
 fn calls_key_function(template: &str) -> bool {
-    const FUNCTIONS: [&str; 11] = [
+    const FUNCTIONS: [&str; 12] = [
         "key",
         "key_or",
         "keyOrDefault",
@@ -287,6 +309,7 @@ fn calls_key_function(template: &str) -> bool {
         "tree",
         "safeTree",
         "explode",
+        "get",
         "gets",
         "getv",
         "getvs",
@@ -379,6 +402,25 @@ mod tests {
         ] {
             let app = parse(file).with_access_of(&arguments);
             assert_eq!(app.access().unwrap(), (group, Some(mode)), "{file}");
+        }
+    }
+
+    #[test]
+    fn every_entry_with_keys_and_without_a_mode_is_exposed() {
+        for (list, entry, expected) in [
+            ("files", "prefix: a/, directory: /f", true),
+            ("files", "key: a/b, file: /f, group: web", true),
+            ("files", "prefix: a/, directory: /f, mode: '0644'", false),
+            ("templates", "destination: /f, contents: '{{ key(1) }}'", true),
+            ("templates", "destination: /f, contents: '<< key $k }}', left_delimiter: '<<'", true),
+            ("templates", "destination: /f, contents: '{{ item }}', for_each: ls(1)", true),
+            ("templates", "destination: /f, contents: '{{ key(1) }}', mode: '0640'", false),
+            ("templates", "destination: /f, contents: '{{ service(1) }}'", false),
+        ] {
+            let text = format!("{list}: [{{ {entry} }}]");
+            let config = remora_config::parse(Path::new("c"), &text).unwrap();
+            let exposed = find_exposed(&config, reads_keys);
+            assert_eq!(exposed, expected.then_some(Path::new("/f")), "{text}");
         }
     }
 
