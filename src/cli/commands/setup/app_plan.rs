@@ -19,6 +19,8 @@ use crate::cli::connection::CONTROL_SOCKET;
 /// Read-only or private for the packaged unit, or emptied at boot.
 const UNWRITABLE: [&str; 9] =
     ["/usr", "/boot", "/home", "/root", "/tmp", "/var/tmp", "/dev", "/run", "/var/run"];
+const GROUP_READS: u32 = 0o040;
+const OTHERS_READ: u32 = 0o004;
 
 /// What an app registers, calls and reads.
 #[derive(clap::Args, serde::Deserialize, Default)]
@@ -68,7 +70,17 @@ impl Description {
     /// Returns the group and the mode of the rendered files.
     fn access(&self) -> Result<(Option<&str>, Option<&str>)> {
         let mode = self.mode.as_deref();
-        let Some(group) = self.group.as_deref() else { return Ok((None, mode)) };
+        // The config's parser reports an invalid mode.
+        let bits = mode.and_then(|mode| u32::from_str_radix(mode, 8).ok());
+        let Some(group) = self.group.as_deref() else {
+            ensure!(
+                bits.is_none_or(|bits| bits & (GROUP_READS | OTHERS_READ) != GROUP_READS),
+                "--mode {}: the file would have the agent's group, so the app could not read it. \
+                 Add --group with the app's group, or `group` to the app's file",
+                mode.unwrap_or_default()
+            );
+            return Ok((None, mode));
+        };
         ensure!(
             group.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
                 && group.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)),
@@ -82,6 +94,11 @@ impl Description {
         if group == "root" || group.parse::<u32>() == Ok(0) {
             return Ok((None, mode.or(Some("0600"))));
         }
+        ensure!(
+            bits.is_none_or(|bits| bits & GROUP_READS != 0),
+            "--mode {}: the group {group} could not read the file. Use a mode such as 0640",
+            mode.unwrap_or_default()
+        );
         Ok((Some(group), mode.or(Some("0640"))))
     }
 }
@@ -365,6 +382,10 @@ mod tests {
             ("keys: [a/], group: www-data", Some(r#"Name("www-data")/640"#)),
             ("keys: [a/], group: 33, mode: 0440", Some("Id(33)/440")),
             ("keys: [a/], mode: '0644'", Some("/644")),
+            ("keys: [a/], mode: '0600'", Some("/600")),
+            ("keys: [a/], mode: '0640'", None),
+            ("keys: [a/], group: www-data, mode: '0600'", None),
+            ("keys: [a/], group: root, mode: '0640'", Some("/640")),
             ("keys: [a/], group: root", Some("/600")),
             ("keys: [a/], group: 0", Some("/600")),
             ("keys: [a/], group: 'a,sudo'", None),
@@ -397,7 +418,7 @@ mod tests {
         let arguments = parse("{ group: web, mode: '0644' }");
         for (file, group, mode) in [
             ("{}", Some("web"), "0644"),
-            ("{ mode: '0440' }", None, "0440"),
+            ("{ mode: '0444' }", None, "0444"),
             ("{ group: db }", Some("db"), "0640"),
         ] {
             let app = parse(file).with_access_of(&arguments);
