@@ -69,7 +69,9 @@ impl Message {
     /// Returns the detail for the status board. `keys` are those that the rendering has read.
     pub(super) fn detail(&self, keys: &[KeyRange]) -> Option<Arc<Detail>> {
         let text = self.detail.clone()?;
-        if self.may_quote_files {
+        // An error also quotes its template and the agent's environment. Every caller may read all
+        // of no keys, so an empty list would make those public.
+        if self.may_quote_files || keys.is_empty() {
             return Some(Arc::new(Detail::of_all_keys(text)));
         }
         Some(Arc::new(Detail { text, keys: keys.to_vec() }))

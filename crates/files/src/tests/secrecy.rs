@@ -66,3 +66,18 @@ async fn only_the_detail_has_the_value() {
     let printed = format!("{board:?} {dependencies:?} {:?}", *files.progress().borrow());
     assert!(!printed.contains(VALUE), "{printed}");
 }
+
+#[tokio::test]
+async fn the_source_of_a_template_without_keys_is_not_public() {
+    let world = World::new();
+    let spec = world.template("password = hunter2 {{ 1 // 0 }}", "literal");
+    let subject = format!("files/{}", spec.destination.display());
+    let _files = world.start(vec![spec], vec![]);
+    let entry = || world.context.status_board.get(&subject);
+    until(&subject, || entry().is_some_and(|entry| entry.detail.is_some())).await;
+    let entry = entry().unwrap();
+    assert!(!entry.text.contains(VALUE), "{}", entry.text);
+    let detail = entry.detail.unwrap();
+    assert!(detail.text.contains(VALUE), "{}", detail.text);
+    assert_eq!(detail.keys, [KeyRange::prefix(&"".into())]);
+}
