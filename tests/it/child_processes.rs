@@ -31,7 +31,8 @@ fn a_program_inherits_the_agents_environment_without_its_secrets() {
     let mut spec = AgentSpec::server("programs").with(&script(&check)).with(&templates);
     spec.before = format!(
         "ulimit -Sn 512; export PLAIN=here REMORA_TOKEN=s1 CONSUL_HTTP_TOKEN=s2 \
-         REMORA_PASSWORD=s3 REMORA_JOIN_TOKEN={}",
+         REMORA_PASSWORD=s3 ETCDCTL_USER=root:s4 ETCDCTL_PASSWORD=s5 ETCDCTL_CACERT=ca \
+         REMORA_JOIN_TOKEN={}",
         tokens().server.as_str()
     );
     let _agent = Agent::start(spec);
@@ -40,6 +41,8 @@ fn a_program_inherits_the_agents_environment_without_its_secrets() {
     });
     assert!(output.contains("PLAIN=here\n") && output.contains("open files 512\n"), "{output}");
     assert!(!output.contains("TOKEN") && !output.contains("REMORA_PASSWORD"), "{output}");
+    assert!(!output.contains("ETCDCTL_USER") && !output.contains("ETCDCTL_PASSWORD"), "{output}");
+    assert!(output.contains("ETCDCTL_CACERT=ca\n"), "{output}");
     // The test process may have inherited ignored signals: a shell's background jobs ignore some.
     // Only signals that are ignored or blocked in addition count.
     let own = fs::read_to_string("/proc/self/status").unwrap();

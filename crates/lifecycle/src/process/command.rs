@@ -12,8 +12,15 @@ use super::messages::{Start, Stop, TerminalAccess};
 use crate::Signal;
 
 /// Variables that hold tokens and passwords. The agent hides them from programs and templates.
-pub const SECRETS: [&str; 4] =
-    ["REMORA_JOIN_TOKEN", "REMORA_TOKEN", "CONSUL_HTTP_TOKEN", "REMORA_PASSWORD"];
+pub const SECRETS: [&str; 6] = [
+    "REMORA_JOIN_TOKEN",
+    "REMORA_TOKEN",
+    "CONSUL_HTTP_TOKEN",
+    "REMORA_PASSWORD",
+    // `NAME:PASSWORD`. The file `admin/env` of `remora init` puts the management token here.
+    "ETCDCTL_USER",
+    "ETCDCTL_PASSWORD",
+];
 
 /// The variables by which systemd addresses one process: its sockets, its notifications and its
 /// watchdog (systemd.exec(5)). In any other process they are wrong.
