@@ -321,6 +321,20 @@ fn the_before_step_runs_under_a_lock_and_must_succeed() {
 }
 
 #[test]
+fn the_log_has_the_number_of_a_failed_step_but_not_its_arguments() {
+    let server = Agent::start(AgentSpec::server("server"));
+    for phase in ["before", "after"] {
+        let flag = format!("--{phase}");
+        let options = [flag.as_str(), "true hunter2; exit 3"];
+        let mut job = RunProcess::start(&server, "", &options, &["true"]);
+        assert_eq!(job.code(), Some(3), "{}", job.read("log"));
+        let log = job.read("log");
+        assert!(log.contains(&format!("step 1 of `{phase}` has failed")), "{log}");
+        assert!(!log.contains("hunter2"), "{log}");
+    }
+}
+
+#[test]
 fn an_instance_without_a_check_is_listed_only_once_its_app_has_started() {
     let server = Agent::start(AgentSpec::server("server"));
     let config = "services: [{ name: web, port: 80 }]";

@@ -81,10 +81,9 @@ impl<'s> Supervisor<'s> {
             self.foreground.signals.add_job_control()?;
         }
         for (number, step) in (1..).zip(&spec.before) {
-            // Not its command line, which may have a password: the status goes to the servers too.
-            let text = format!("the command waits for step {number} of `before`");
-            self.set_status(Level::Warning, &text);
-            match self.run_step(step).await? {
+            let name = format!("step {number} of `before`");
+            self.set_status(Level::Warning, &format!("the command waits for {name}"));
+            match self.run_step(step, &name).await? {
                 Termination::Exited(0) => {}
                 termination => return Ok(termination),
             }
@@ -139,8 +138,8 @@ impl<'s> Supervisor<'s> {
             Err(error) => tracing::warn!(%error, "the steps after the app get its variables"),
         }
         let mut code = 0;
-        for step in &self.spec.after {
-            match self.run_step(step).await? {
+        for (number, step) in (1..).zip(&self.spec.after) {
+            match self.run_step(step, &format!("step {number} of `after`")).await? {
                 Termination::Exited(ended) if code == 0 => code = ended,
                 Termination::Exited(_) => {}
                 Termination::StopRequested => break,
@@ -149,22 +148,22 @@ impl<'s> Supervisor<'s> {
         Ok(code)
     }
 
-    async fn run_step(&mut self, step: &Step) -> Result<Termination> {
+    /// The log and the status call the step `name`, because its command line may have a password.
+    async fn run_step(&mut self, step: &Step, name: &str) -> Result<Termination> {
         let stop = steps::stop(step, self.spec.stop.grace);
         let command = command::build(&steps::argv(step), stop, self.spec, &self.inputs.keys)?;
         self.foreground.start(command, Role::Step).await?;
-        let command = step.command.0.join(" ");
         if self.foreground.wait().await == Termination::StopRequested {
             return Ok(Termination::StopRequested);
         }
         if self.foreground.has_leftovers() {
-            tracing::warn!(command, "stopping the processes that the step has left running");
+            tracing::warn!("stopping the processes that {name} has left running");
         }
         let Some(status) = self.foreground.stop_unless_requested().await else {
             return Ok(Termination::StopRequested);
         };
         if !status.success() {
-            tracing::error!(command, "the step has failed: {status}");
+            tracing::error!("{name} has failed: {status}");
         }
         Ok(Termination::Exited(process::exit_code(status)))
     }
