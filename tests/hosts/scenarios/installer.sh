@@ -139,6 +139,11 @@ run_as() {
     [ "$(ssh $host stat -c %U:%a /etc/remora/join-token)" = "${1:-root}:400" ]
 }
 run_as www-data
+# So do the groups and directories of rendered files.
+remora app web:8080/ --keys web/ --group games --template color.j2:/etc/other-user/color
+deploy app-web $host
+[ "$(ssh $host stat -c %U:%G:%a /etc/other-user/color)" = www-data:games:640 ]
+remora app --file web.yaml
 run_as ''
 run_as remora
 on $host 'rm -r /etc/systemd/system/remora.service.d; systemctl daemon-reload'

@@ -21,7 +21,7 @@ pub(super) fn check_all(args: &Args, config: &HostConfig, installed: &HostConfig
     check_directory()?;
     check_config().context("nothing was installed, because the config is invalid on this host")?;
     ensure!(
-        polkit::rules(config).is_empty() || polkit::is_supported(),
+        polkit::rules(config, system::agent_user()).is_empty() || polkit::is_supported(),
         "a template's systemctl command needs polkit 0.106 or later (apt install polkitd); nothing \
          was installed"
     );

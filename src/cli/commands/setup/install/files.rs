@@ -74,13 +74,14 @@ fn remove(path: &Path) -> Result<()> {
 
 /// Creates the directories of rendered files that `remora app` has listed.
 pub(super) fn create_directories() -> Result<()> {
+    let user = system::agent_user();
     for dir in read(Path::new(DIRECTORIES)).unwrap_or_default().lines() {
         if !Path::new(dir).exists() {
-            system::run("install", ["-d", "-o", USER, "-g", USER, "--", dir])?;
+            system::run("install", ["-d", "-o", user, "-g", USER, "--", dir])?;
         }
         system::check(&mut system::as_agent(["test", "-w", dir])).ok().with_context(|| {
             format!(
-                "the user {USER} cannot write rendered files to {dir}: allow that, or choose another directory"
+                "the user {user} cannot write rendered files to {dir}: allow that, or choose another directory"
             )
         })?;
     }
@@ -91,7 +92,7 @@ pub(super) fn copy() -> Result<()> {
     if SECRETS.iter().map(Path::new).any(|secret| secret.exists() && !is_installed(secret)) {
         require_restart()?;
     }
-    let owner = secrets::owner()?;
+    let owner = system::unit_user()?;
     for file in sources()? {
         let mut install = system::command("install", ["-D", "--compare", "-g", USER]);
         let is_secret = SECRETS.iter().any(|secret| Path::new(secret) == file.as_path());
@@ -143,7 +144,8 @@ impl Previous {
         let mut tar = system::as_agent(["tar", "-cPf", "-", "-T", "/dev/null", "--"]);
         system::check(tar.args(replaced).stdout(archive.context(SCRATCH)?)).with_context(|| {
             format!(
-                "the user {USER} cannot back up a file that a new template would replace; nothing was installed"
+                "the user {} cannot back up a file that a new template would replace; nothing was installed",
+                system::agent_user()
             )
         })?;
         fs::rename(SCRATCH, PREVIOUS).context(PREVIOUS)?;

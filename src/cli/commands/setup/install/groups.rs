@@ -27,7 +27,7 @@ enum Membership {
 }
 
 /// Looks up a group's name or number in the lines `NAME:PASSWORD:NUMBER:MEMBERS` (group(5)).
-fn membership(group: &str, table: &str) -> Membership {
+fn membership(user: &str, group: &str, table: &str) -> Membership {
     let number = group.parse::<u32>().ok();
     for line in table.lines() {
         let fields: Vec<&str> = line.split(':').collect();
@@ -37,7 +37,8 @@ fn membership(group: &str, table: &str) -> Membership {
         if !is_match {
             continue;
         }
-        if name == USER || members.split(',').any(|member| member == USER) {
+        let is_primary = user == USER && name == USER;
+        if is_primary || members.split(',').any(|member| member == user) {
             return Membership::Member;
         }
         if id == "0" || PRIVILEGED.contains(&name) {
@@ -53,7 +54,7 @@ fn membership(group: &str, table: &str) -> Membership {
 
 fn read_membership(group: &str) -> Result<Membership> {
     let table = fs::read(GROUPS).with_context(|| format!("cannot read {GROUPS}"))?;
-    Ok(membership(group, &String::from_utf8_lossy(&table)))
+    Ok(membership(system::agent_user(), group, &String::from_utf8_lossy(&table)))
 }
 
 pub(super) fn check(config: &HostConfig) -> Result<()> {
@@ -96,6 +97,11 @@ fn check_new_group(group: &str, destinations: &[PathBuf]) -> Result<()> {
 }
 
 pub(super) fn arrange(config: &HostConfig, installed: &HostConfig) -> Result<()> {
+    // Another user reads the config through this group. If only the unit gave it, the commands that
+    // the installer runs as that user would have fewer rights than the agent.
+    if let Membership::Outside(name) = read_membership(USER)? {
+        join(&name)?;
+    }
     let former = installed.groups();
     for group in config.groups().keys() {
         match read_membership(group)? {
@@ -105,8 +111,9 @@ pub(super) fn arrange(config: &HostConfig, installed: &HostConfig) -> Result<()>
             Membership::Outside(name) => join(&name)?,
             Membership::Missing => join(&create(group)?)?,
             Membership::Privileged => note!(
-                "remora: warning: the user {USER} is not added to the privileged group {group}, so \
-                 the agent cannot give a file to it"
+                "remora: warning: the user {} is not added to the privileged group {group}, so \
+                 the agent cannot give a file to it",
+                system::agent_user()
             ),
         }
     }
@@ -123,7 +130,7 @@ fn create(number: &str) -> Result<String> {
 fn join(name: &str) -> Result<()> {
     // A process gets its groups when it starts.
     files::require_restart()?;
-    system::run("usermod", ["--append", "--groups", name, USER])
+    system::run("usermod", ["--append", "--groups", name, system::agent_user()])
 }
 
 #[cfg(test)]
@@ -149,7 +156,12 @@ mod tests {
             ("27", Privileged),
             ("docker", Privileged),
         ] {
-            assert_eq!(membership(group, table), expected, "{group}");
+            assert_eq!(membership(USER, group, table), expected, "{group}");
+        }
+        // The unit may have another user.
+        assert_eq!(membership("remora2", "www-data", table), Member);
+        for group in ["api", "remora"] {
+            assert_eq!(membership("remora2", group, table), Outside(group.to_owned()));
         }
     }
 

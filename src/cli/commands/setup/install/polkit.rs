@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 
 use super::super::{CONFIG, write_with_mode};
 use super::config::HostConfig;
-use super::{ETC, USER, system};
+use super::{ETC, system};
 
 const DIRECTORY: &str = "/etc/polkit-1/rules.d";
 const FILE: &str = "50-remora-install.rules";
@@ -29,14 +29,14 @@ fn parse_command<'a>(argv: &[&'a str]) -> Option<(&'a str, String)> {
     (is_name && VERBS.contains(&verb)).then(|| (verb, format!("{unit}{suffix}")))
 }
 
-pub(super) fn rules(config: &HostConfig) -> String {
+pub(super) fn rules(config: &HostConfig, user: &str) -> String {
     let commands = config.reload_commands();
     let commands: BTreeSet<_> = commands.iter().filter_map(|argv| parse_command(argv)).collect();
     let rules = commands.into_iter().map(|(verb, unit)| {
         format!(
             r#"// Remora's installer derives this from {ETC}/{CONFIG}, and overwrites changes.
 polkit.addRule(function (action, subject) {{
-    if (subject.user == "{USER}" && action.id == "org.freedesktop.systemd1.manage-units" &&
+    if (subject.user == {user:?} && action.id == "org.freedesktop.systemd1.manage-units" &&
         action.lookup("unit") == "{unit}" && action.lookup("verb") == "{verb}")
         return polkit.Result.YES;
 }});
@@ -54,7 +54,8 @@ pub(super) fn is_supported() -> bool {
 
 /// Makes the rules match the installed config.
 pub(super) fn update() -> Result<()> {
-    let (wanted, path) = (rules(&HostConfig::installed()), Path::new(DIRECTORY).join(FILE));
+    let wanted = rules(&HostConfig::installed(), system::agent_user());
+    let path = Path::new(DIRECTORY).join(FILE);
     if fs::read_to_string(&path).unwrap_or_default() == wanted {
         return Ok(());
     }
@@ -93,7 +94,8 @@ mod tests {
             ("templates: [{ reload: [systemctl, reload, --all] }]", None),
             ("templates:\n- contents: |\n    - systemctl reload nginx", None),
         ] {
-            let rules = rules(&HostConfig::parse(config));
+            let rules = rules(&HostConfig::parse(config), "agent");
+            assert!(rules.is_empty() || rules.contains(r#"subject.user == "agent" &&"#), "{rules}");
             assert!(
                 expected.map_or(rules.is_empty(), |it| rules.contains(it)),
                 "{config}: {rules}"

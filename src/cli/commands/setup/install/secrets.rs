@@ -9,23 +9,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use super::super::CONFIG;
-use super::agent::UNIT;
 use super::{ETC, SECRETS, USER, system};
 
 pub(super) const MODE: &str = "0400";
-
-/// Returns the user as whom the agent runs, which a drop-in of the unit may have changed.
-/// Returns `None` for a dynamic user, which can own no file, and reads the secrets by its group.
-pub(super) fn owner() -> Result<Option<String>> {
-    let mut show = system::command("systemctl", ["show", "--value", "--property", "User", UNIT]);
-    let output = show.output().context("cannot run systemctl")?;
-    // The unit takes the capability from root with which it would read the files of others.
-    let user = match String::from_utf8_lossy(&output.stdout).trim() {
-        "" => "root".to_owned(),
-        user => user.to_owned(),
-    };
-    Ok(system::succeeds("getent", ["-s", "files", "passwd", "--", &user]).then_some(user))
-}
 
 /// Gives the agent's user the secrets that its group can read, and deletes the numbered copies that
 /// earlier installers have kept. This covers the secrets that an administrator has installed.
@@ -38,7 +24,7 @@ pub(super) fn protect() -> Result<()> {
             secrets.insert(path.clone());
         }
     }
-    let owner = owner()?;
+    let owner = system::unit_user()?;
     for secret in secrets.iter().filter(|secret| secret.exists()) {
         let Some(owner) = &owner else { break };
         // A file of another group is shared on purpose. `find` follows no link.
