@@ -115,7 +115,7 @@ async fn authorize_read(
     mut request: Request<Body>,
     next: Next,
 ) -> Result<Response> {
-    let caller = parts.caller(&reader.credential).await;
+    let caller = parts.caller(&reader.credential).await?;
     request.extensions_mut().insert(caller.clone());
     let need =
         RequiredPermission::Rule(Resource::Agent, parts.cluster.name().as_str(), Level::Read);
@@ -141,9 +141,9 @@ async fn checks(parts: AdminState, caller: Extension<Caller>) -> Response {
 }
 
 /// Responds with the SRV records of the service's instances that the caller may see.
-async fn dns(parts: AdminState, Path(service): Path<String>, reader: Reader) -> Response {
-    let visibility = reader.visibility(&parts, &parts.cluster.snapshot()).await;
-    json(&parts.frontends.dns(&service, visibility))
+async fn dns(parts: AdminState, Path(service): Path<String>, reader: Reader) -> Result<Response> {
+    let visibility = reader.visibility(&parts).await?;
+    Ok(json(&parts.frontends.dns(&service, visibility)))
 }
 
 async fn eject(parts: AdminState, body: RequestBody) -> Result<Json<()>> {
@@ -189,7 +189,7 @@ async fn drain(parts: AdminState, reader: Reader) -> Result<Json<DrainResponse>>
         tokio::join!(parts.cluster.silent(), parts.caller(&reader.credential));
     let state = parts.cluster.snapshot();
     silent.retain(|id| state.member(*id).is_none_or(|member| !state.has_left(member)));
-    let rights = state.authorizer_or_anonymous(&caller).ok();
+    let rights = caller.as_ref().ok().and_then(|caller| state.authorizer_or_anonymous(caller).ok());
     let names =
         silent.iter().filter_map(|id| state.member(*id)).map(|member| member.name.to_string());
     let visible =

@@ -8,10 +8,9 @@ use http::request::Parts;
 use http::{Extensions, HeaderMap};
 use serde::Deserialize;
 
-use remora_access::Visibility;
+use remora_access::{Denied, Visibility};
 use remora_cluster::Credential;
 use remora_http::{ControlSocket, token};
-use remora_state::State;
 
 use super::AdminParts;
 
@@ -61,8 +60,9 @@ impl FromRequestParts<Arc<AdminParts>> for Reader {
 
 impl Reader {
     /// Returns what the reader may see of the catalog.
-    pub async fn visibility(&self, parts: &AdminParts, state: &State) -> Visibility {
-        let caller = parts.caller(&self.credential).await;
-        state.visibility(&caller, &Visibility::default()).unwrap_or_default()
+    pub async fn visibility(&self, parts: &AdminParts) -> Result<Visibility, Denied> {
+        let caller = parts.caller(&self.credential).await?;
+        let state = parts.cluster.snapshot();
+        Ok(state.visibility(&caller, &Visibility::default()).unwrap_or_default())
     }
 }

@@ -19,6 +19,7 @@ use serde::Deserialize;
 
 use remora_model::fold;
 
+use super::cluster::Result;
 use super::credentials::Reader;
 use super::{AdminParts, AdminState, json, problems};
 
@@ -47,16 +48,16 @@ async fn list_services(
     parts: AdminState,
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
-) -> Response {
+) -> Result<Response> {
+    let visibility = reader.visibility(&parts).await?;
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
-    let visibility = reader.visibility(&parts, &state).await;
     let mut rows = services::summaries(&state, &visibility, &changes.of_services());
     // `remora status` must work when tags have filled the catalog.
     let tags: usize = rows.iter().flat_map(|row| &row.tags).map(|tag| tag.len()).sum();
     if tags > remora_http::max_response_size() / 2 {
         rows.iter_mut().for_each(|row| row.tags.clear());
     }
-    json(&rows)
+    Ok(json(&rows))
 }
 
 async fn page_services(
@@ -64,11 +65,11 @@ async fn page_services(
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
     Query(selection): Query<Selection>,
-) -> Response {
+) -> Result<Response> {
+    let visibility = reader.visibility(&parts).await?;
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
-    let visibility = reader.visibility(&parts, &state).await;
     let rows = services::summaries(&state, &visibility, &changes.of_services());
-    json(&selection.page(rows))
+    Ok(json(&selection.page(rows)))
 }
 
 /// Whose instances are listed. Names are parameters, because a path cannot carry a name like `..`.
@@ -85,10 +86,10 @@ async fn page_instances(
     reader: Reader,
     Query(owner): Query<InstanceOwner>,
     Query(selection): Query<Selection>,
-) -> Response {
+) -> Result<Response> {
     let unreachable = parts.cluster.silent().await;
+    let visibility = reader.visibility(&parts).await?;
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
-    let visibility = reader.visibility(&parts, &state).await;
     let mut views: Vec<_> = match &owner {
         InstanceOwner::Service { service } => state.instances(service).collect(),
         InstanceOwner::Node { node, id } => {
@@ -106,7 +107,7 @@ async fn page_instances(
         visibility.service(&view.instance.def.name) && visibility.node(&view.node.def.name)
     });
     let rows = views.into_iter().map(|view| Instance::new(&state, view, &unreachable));
-    json(&selection.page(rows.collect()))
+    Ok(json(&selection.page(rows.collect())))
 }
 
 /// Restricts the list of nodes, including its totals.
@@ -121,11 +122,11 @@ async fn page_nodes(
     reader: Reader,
     Query(scope): Query<NodeScope>,
     Query(selection): Query<Selection>,
-) -> Response {
+) -> Result<Response> {
     let cluster = &parts.cluster;
     let unreachable = cluster.silent().await;
+    let visibility = reader.visibility(&parts).await?;
     let state = parts.frontends.with_latest(cluster.snapshot());
-    let visibility = reader.visibility(&parts, &state).await;
     let sources = NodeSources {
         state: &state,
         visibility: &visibility,
@@ -135,20 +136,19 @@ async fn page_nodes(
     let selected = scope.name.as_deref().map(fold);
     let mut rows = sources.nodes(|name| selected.as_ref().is_none_or(|only| *only == fold(name)));
     rows.retain(|node| scope.role.as_deref().is_none_or(|role| role == node.role));
-    json(&selection.page(rows))
+    Ok(json(&selection.page(rows)))
 }
 
 async fn list_changes(
     parts: AdminState,
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
-) -> Response {
-    let state = parts.cluster.snapshot();
-    let visibility = reader.visibility(&parts, &state).await;
+) -> Result<Response> {
+    let visibility = reader.visibility(&parts).await?;
     let mut changes = changes.last();
     changes.retain(|change| {
         let is_node = change.service.is_empty();
         visibility.node(&change.node) && (is_node || visibility.service(&change.service))
     });
-    json(&changes)
+    Ok(json(&changes))
 }

@@ -1,7 +1,7 @@
 //! What the routes about keys share: who asks, and which agent can answer.
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
 use http::{HeaderValue, Request, StatusCode};
 
@@ -11,6 +11,7 @@ use remora_forward::{Lifetime, NEEDS_TOKEN, Subject};
 use remora_model::KeyRange;
 use remora_state::Key;
 
+use super::cluster::ApiError;
 use super::credentials::Reader;
 use super::{AdminParts, TEXT, build_response};
 
@@ -42,7 +43,10 @@ pub async fn admit(
     };
     let is_protected = parts.cluster.snapshot().requires_authentication();
     match parts.forwarder.is_needed(&Subject::Keys).await {
-        Ok(false) => Admission::Local(parts.caller(&credential).await),
+        Ok(false) => match parts.caller(&credential).await {
+            Ok(caller) => Admission::Local(caller),
+            Err(denied) => Admission::Answered(ApiError::from(denied).into_response()),
+        },
         // A server would answer for the anonymous token, as if there were no keys.
         Ok(true) if is_protected && credential == Credential::Host => {
             Admission::Answered(build_response(StatusCode::FORBIDDEN, TEXT, NEEDS_TOKEN))

@@ -41,7 +41,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use remora_access::Caller;
+use remora_access::{Caller, Denied};
 use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
@@ -91,10 +91,16 @@ pub struct AdminParts {
 type AdminState = State<Arc<AdminParts>>;
 
 impl AdminParts {
-    /// Authenticates a credential. An invalid credential counts as none.
-    async fn caller(&self, credential: &Credential) -> Caller {
-        let requester = self.cluster.authenticate(credential).await;
-        requester.map_or(Caller::Nobody, |requester| requester.caller)
+    /// Authenticates the caller of a route under `/status`. As under `/v1/`, a token that ACLs do not
+    /// know is denied: a filtered response would report that nothing exists.
+    ///
+    /// A token that this agent cannot judge yet counts as none, so that the status can show why.
+    async fn caller(&self, credential: &Credential) -> Result<Caller, Denied> {
+        let Ok(requester) = self.cluster.authenticate(credential).await else {
+            return Ok(Caller::Nobody);
+        };
+        self.cluster.snapshot().authorizer_or_anonymous(&requester.caller)?;
+        Ok(requester.caller)
     }
 }
 

@@ -15,6 +15,7 @@ use remora_forward::Lifetime;
 use remora_model::{KeyRange, Revision, lease_of_lock_key};
 use remora_state::{Behavior, Key, KeyRight, KeyRow};
 
+use super::cluster::Result;
 use super::credentials::Reader;
 use super::key_access::{self, Admission, may_read};
 use super::{AdminState, json};
@@ -64,23 +65,21 @@ struct ReleaseEffect {
 }
 
 /// Responds with the locks whose keys the caller may read.
-pub async fn list(parts: AdminState, reader: Reader, head: Parts) -> Response {
+pub async fn list(parts: AdminState, reader: Reader, head: Parts) -> Result<Response> {
     let caller = match key_access::admit(&parts, reader, head, Lifetime::Short).await {
         Admission::Local(caller) => caller,
-        Admission::Answered(response) => return response,
+        Admission::Answered(response) => return Ok(response),
     };
     let state = parts.cluster.snapshot();
-    let mut locks = Vec::new();
-    if let Ok(authorizer) = state.authorizer(&caller) {
-        locks.extend(of_sessions(&state, &authorizer));
-        locks.extend(of_leases(&state, &authorizer));
-    }
+    let authorizer = state.authorizer(&caller)?;
+    let mut locks = of_sessions(&state, &authorizer);
+    locks.extend(of_leases(&state, &authorizer));
     let all_keys = KeyRange::prefix(&Key::new());
     let is_complete = state.authorize(&caller, RequiredPermission::Read(&all_keys)).is_ok();
     let complete = HeaderValue::from_static(if is_complete { "true" } else { "false" });
     let mut response = json(&locks);
     response.headers_mut().insert(COMPLETE, complete);
-    response
+    Ok(response)
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -14,6 +14,7 @@ use remora_model::{Folded, Health, NAMESPACE_META};
 use remora_state::{CheckRow, InstanceView, State};
 
 use super::agent_access::AgentAccess;
+use super::cluster::Result;
 use super::credentials::Reader;
 use super::health::{HealthChanges, has_left};
 use super::{AdminState, json, problem_reports, status};
@@ -23,8 +24,8 @@ pub async fn show(
     parts: AdminState,
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
-) -> Response {
-    let caller = parts.caller(&reader.credential).await;
+) -> Result<Response> {
+    let caller = parts.caller(&reader.credential).await?;
     // Reading the page itself keeps one place that decides what of it a caller may see.
     let status = status::read(&parts, &caller).await;
     let state = parts.frontends.with_latest(parts.cluster.snapshot());
@@ -39,7 +40,7 @@ pub async fn show(
         catalog.shared_services = shared_services(&state, &visibility);
         catalog.is_filtered |= state.members().any(|it| !access.may_read(it.name.as_str()));
     }
-    json(&diagnosis::diagnose(&status, &catalog, SystemTime::now()))
+    Ok(json(&diagnosis::diagnose(&status, &catalog, SystemTime::now())))
 }
 
 /// Collects what does not pass, from the nodes and the services that have a failing check.

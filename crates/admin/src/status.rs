@@ -8,13 +8,15 @@ use remora_cluster::{ClusterStatus, Liveness, RaftRole};
 use remora_lifecycle::{Detail, Gate, Level};
 use remora_model::{Folded, Role};
 
+use super::cluster::Result;
 use super::credentials::Reader;
 use super::key_access::may_read_all;
 use super::{AdminParts, AdminState, CLUSTER, json, storage};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
-pub async fn show(parts: AdminState, reader: Reader) -> Response {
-    json(&read(&parts, &parts.caller(&reader.credential).await).await)
+pub async fn show(parts: AdminState, reader: Reader) -> Result<Response> {
+    let caller = parts.caller(&reader.credential).await?;
+    Ok(json(&read(&parts, &caller).await))
 }
 
 /// Returns the current status, as far as the caller may see it.

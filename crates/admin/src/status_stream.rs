@@ -15,6 +15,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use remora_access::{Denied, Resource};
 use remora_cluster::{Credential, TooManyWaiters};
 
+use super::cluster::Result;
 use super::credentials::Reader;
 use super::{AdminParts, AdminState, build_response, status};
 
@@ -25,8 +26,8 @@ const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 struct StatusStream {
     parts: Arc<AdminParts>,
     credential: Credential,
-    /// A stream that begins with an invalid token has only the public fields, and continues: the
-    /// web UI follows it while it shows its login.
+    /// Without ACLs, etcd's authentication leaves the catalog open. A stream may then begin with an
+    /// invalid token, and continues.
     was_valid: bool,
     ticks: Interval,
     /// The status as last sent to the client.
@@ -34,10 +35,10 @@ struct StatusStream {
 }
 
 /// Streams until the client disconnects, its token becomes invalid, or the agent stops.
-pub async fn stream(parts: AdminState, reader: Reader) -> Response {
-    let caller = parts.caller(&reader.credential).await;
+pub async fn stream(parts: AdminState, reader: Reader) -> Result<Response> {
+    let caller = parts.caller(&reader.credential).await?;
     let Ok(waiter) = parts.cluster.admit_waiter(&caller, &Resource::ALL, 1) else {
-        return (StatusCode::TOO_MANY_REQUESTS, TooManyWaiters.to_string()).into_response();
+        return Ok((StatusCode::TOO_MANY_REQUESTS, TooManyWaiters.to_string()).into_response());
     };
     let mut ticks = interval(INTERVAL);
     // A client that reads slowly gets fewer lines, not all of them at once.
@@ -54,13 +55,13 @@ pub async fn stream(parts: AdminState, reader: Reader) -> Response {
     let mut response = build_response(StatusCode::OK, kind, Body::from_stream(lines));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response.headers_mut().insert(UNBUFFERED, HeaderValue::from_static("no"));
-    response
+    Ok(response)
 }
 
 impl StatusStream {
     async fn next(&mut self) -> Option<Bytes> {
         self.ticks.tick().await;
-        let caller = self.parts.caller(&self.credential).await;
+        let caller = self.parts.caller(&self.credential).await.ok()?;
         match self.parts.cluster.snapshot().authorizer(&caller) {
             Err(Denied::Token) if self.was_valid => return None,
             verdict => self.was_valid |= verdict.is_ok(),

@@ -96,7 +96,7 @@ pub(super) async fn key_reads(
 async fn admit(parts: &AdminParts, reader: &Reader) -> Result<Caller> {
     // Fails until the state is synced, because it may lack the rules that forbid the request.
     let state = parts.cluster.read(Consistency::Local).await?;
-    let caller = parts.caller(&reader.credential).await;
+    let caller = parts.caller(&reader.credential).await?;
     if !state.has_any_right(&caller, &[Resource::Agent], Level::Read) {
         state.authorize(&caller, RequiredPermission::Rule(Resource::Agent, "", Level::Read))?;
         return Err(Denied::Permission.into());

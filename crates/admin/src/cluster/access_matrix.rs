@@ -206,12 +206,53 @@ async fn with_acls_enabled_the_status_is_filtered() {
     let (status, page) = agent("").await;
     assert_eq!((status, names(&page), &page["node"]), (200, 0, &"n1".into()));
     assert!(page["board"].is_null() && page["listeners"].is_null(), "{page}");
-    let page = agent("not-given-out").await.1;
-    assert_eq!(names(&page), 0);
     let page = agent(WEAK).await.1;
     assert!(names(&page) == 1 && page["board"].is_null(), "{page}");
     let page = agent(MANAGER).await.1;
     assert!(names(&page) == 1 && page["board"].is_array(), "{page}");
+}
+
+/// Returns the routes of the manual's table that begin with `/status` and depend on the caller.
+fn status_routes() -> Vec<String> {
+    let manual = include_str!("../../../../docs/reference/http.md");
+    let rows = manual.lines().filter(|row| row.starts_with("| `/status"));
+    let cells =
+        rows.filter(|row| !row.contains("| none |")).filter_map(|row| row.split('|').nth(1));
+    let paths = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    let query = "service=a&caller=a&callee=a";
+    paths.map(|path| format!("{}?{query}", path.replace("<service>", "a"))).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_status_route_denies_a_deleted_or_unknown_token() {
+    let harness = harness();
+    // Without ACLs, a client's token is ignored.
+    assert_eq!(harness.ask_as("x", "GET", "/status/services", "").await.0, 200);
+    harness.with_tokens().await;
+    harness.propose(Command::Acl(AclCommand::TokenDelete(AclId(72)))).await;
+    let routes = status_routes();
+    assert!(routes.len() > 15, "{routes:?}");
+    for path in routes {
+        for token in [WEAK, "x", "x.y"] {
+            let (status, response) = harness.ask_as(token, "GET", &path, "").await;
+            assert_eq!((status, response.as_str()), (403, Some(UNKNOWN)), "{path} with {token}");
+        }
+    }
+    for path in ["/status", "/status/services", "/status/problems", "/status/locks"] {
+        assert_eq!(harness.ask_as("", "GET", path, "").await.0, 200, "{path}");
+    }
+    let (status, caller) = harness.ask_as(WEAK, "GET", "/status/caller", "").await;
+    assert_eq!((status, caller["valid"].as_bool()), (200, Some(false)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_users_enabled_locks_need_a_user_and_the_catalog_does_not() {
+    let harness = harness();
+    let (_, bob) = harness.with_users().await;
+    for (token, expected) in [("", 403), ("x.y", 403), (&*bob, 200)] {
+        assert_eq!(harness.ask_as(token, "GET", "/status/locks", "").await.0, expected, "{token}");
+        assert_eq!(harness.ask_as(token, "GET", "/status/services", "").await.0, 200, "{token}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -110,9 +110,9 @@ enum Restored {
 pub(super) async fn run(args: &Args) -> Result {
     let wait = args.wait.unwrap_or_default();
     // A cluster that has its data needs no backup, so a missing one is not an error then.
-    if let (_, Some(kind)) =
-        retry(&args.api, wait, async |api| check_cluster(api, args).await).await?
-    {
+    let (api, existing) =
+        retry(&args.api, wait, async |api| check_cluster(api, args).await).await?;
+    if let Some(kind) = existing {
         return report_skipped(kind);
     }
     let path = &args.file;
@@ -141,6 +141,8 @@ pub(super) async fn run(args: &Args) -> Result {
         let changes = summary::format(&changes);
         return output::print(&format!("{changes}\n\nDry run: nothing was changed."));
     }
+    // The backup's tokens may replace the caller's, and the agent then denies its status.
+    let earlier_status = api.status().await;
     let (api, attempt) =
         retry(&args.api, wait, async |api| attempt_restore(api, args, &upload, date).await).await?;
     let (before, restored) = match attempt {
@@ -158,7 +160,8 @@ pub(super) async fn run(args: &Args) -> Result {
         note!("remora: warning: {}", clock::WARNING);
     }
     if let Some(cluster) = cluster_of_edges
-        && api.status().await.is_ok_and(|status| status.cluster_id != format!("{cluster:032x}"))
+        && let Ok(status) = api.status().await.or(earlier_status)
+        && status.cluster_id != format!("{cluster:032x}")
     {
         note!(
             "remora: warning: the backup's edges cannot join this other cluster. To keep them, use `install --restore` or `remora recover --backup` instead"

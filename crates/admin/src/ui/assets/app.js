@@ -88,8 +88,9 @@ function navigation(current, diagnosis) {
     Object.entries(GROUPS).map(([name, tabs]) => [h("span", null, name), tabs.map(tab)]));
 }
 
-/** Returns whether the listener refuses even the status, because it requires a token. */
-const isLockedOut = () => !connection.updated && connection.error && caller().data && needsLogin(caller().data);
+/** Returns whether the listener refuses even the status, because the token is missing or invalid. */
+const isLockedOut = () =>
+  (!connection.updated || hasToken()) && connection.error && caller().data && needsLogin(caller().data);
 
 function content(page, current) {
   if (isLockedOut()) return login();
