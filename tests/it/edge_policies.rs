@@ -439,6 +439,30 @@ fn dns_upstreams_and_templates_do_not_take_a_denied_service_for_a_missing_one() 
 }
 
 #[test]
+fn a_list_in_a_template_follows_the_services_that_remain_readable() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("out");
+    let contents = "{% for s in services() %}{{ s.name }}={{ s.tags | join }};{% endfor %}";
+    let yaml = format!("templates: {}", json!([{ "contents": contents, "destination": file }]));
+    let agents =
+        RestrictedCluster::start_with(|spec| if spec.server { spec } else { spec.with(&yaml) });
+    let await_file = |expected: &str| {
+        eventually(expected, TIMEOUT, || match fs::read_to_string(&file) {
+            Ok(text) if text == expected => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    };
+    for service in ["api", "auth", "db"] {
+        agents.register(service, "v1");
+    }
+    agents.set_rules(r#"service_prefix "a" { policy = "read" }"#);
+    await_file("api=v1;auth=v1;");
+    agents.set_rules(r#"service "api" { policy = "read" }"#);
+    agents.register("api", "v2");
+    await_file("api=v2;");
+}
+
+#[test]
 fn deregister_spares_an_instance_on_a_node_that_the_token_cannot_read() {
     let cluster = RestrictedCluster::start();
     let manager = cluster.manager();
