@@ -133,10 +133,15 @@ impl Client {
 
     /// Creates an object under the ID that it has. Fails for a token that was imported after the
     /// index `since`.
-    pub async fn import_object(&self, kind: ObjectKind, object: &Object, since: u64) -> Result {
+    pub async fn import_object(
+        &self,
+        kind: ObjectKind,
+        object: &Object,
+        since: u64,
+    ) -> Result<Object> {
         let method = if kind == ObjectKind::Query { Method::POST } else { Method::PUT };
         let target = format!("{}?import&since={since}", kind.routes().0);
-        self.send_json(method, &target, object).await?.check()
+        self.send_json(method, &target, object).await?.json()
     }
 
     /// Deletes an object so that it can be imported again.

@@ -128,6 +128,75 @@ fn no_import_brings_back_a_deleted_way_to_log_in() {
 
 #[test]
 #[ignore = "needs Consul"]
+fn no_import_brings_back_a_deleted_policy_role_or_lent_token() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let [deleted, ..] = ["a", "b", "c"].map(|name| setup.create_policy(name, &reads(name)));
+    let policy = format!("/v1/acl/policy/{deleted}");
+    let role = put(consul, "/v1/acl/role", json!({ "Name": "r", "Policies": [{ "Name": "b" }] }));
+    let role = format!("/v1/acl/role/{}", role["ID"].as_str().unwrap());
+    let query = json!({ "Name": "q", "Token": TOKEN, "Service": { "Service": "web" } });
+    let query = consul.post("/v1/query", query.to_string()).unwrap().json();
+    let query = format!("/v1/query/{}", query["ID"].as_str().unwrap());
+    let mut links =
+        json!({ "Policies": [{ "Name": "a" }, { "Name": "c" }], "Roles": [{ "Name": "r" }] });
+    let token = put(consul, "/v1/acl/token", &links);
+    let rights =
+        || ["a", "b", "c"].map(|key| may_read(remora, token["SecretID"].as_str().unwrap(), key));
+    import(&setup, &[]).unwrap();
+    for path in [&policy, &role, &query] {
+        assert_eq!(remora.delete(path).unwrap().status, 200);
+    }
+    let verdict = ["revoked in Remora", "policy a", "role r", "prepared query q", "3 differences"];
+    assert_has(&import(&setup, &["--force"]).unwrap_err(), &verdict);
+    assert_eq!(rights(), [false, false, true]);
+
+    // A narrowing arrives although the token still links what was deleted.
+    let follower = setup.follow(TOKEN);
+    put(consul, &policy, json!({ "Name": "a", "Rules": reads("") }));
+    put(consul, &role, json!({ "Name": "r", "Policies": [{ "Name": "c" }] }));
+    links["Policies"] = json!([{ "Name": "a" }]);
+    put(consul, &path_of(&token), &links);
+    wait_until("the token is narrowed", || rights() == [false; 3]);
+    assert_has(&follower.stop().unwrap_err(), &verdict);
+    for path in [&policy, &role, &query] {
+        assert_ne!(remora.get(path).unwrap().status, 200, "{path}");
+    }
+}
+
+#[test]
+#[ignore = "needs Consul"]
+fn no_import_undoes_a_narrowing_in_remora() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let policy = format!("/v1/acl/policy/{}", setup.create_policy("app", &reads("aaa")));
+    let secret = create_token(&setup, json!({ "Policies": [{ "Name": "app" }] }));
+    let allow = |side: &Client, prefix: &str| {
+        put(side, &policy, json!({ "Name": "app", "Rules": reads(prefix) }));
+    };
+    import(&setup, &[]).unwrap();
+    // The import's own update is no edit in Remora.
+    for prefix in ["aa", "a"] {
+        allow(consul, prefix);
+        import(&setup, &["--force"]).unwrap();
+    }
+    allow(remora, "aa");
+    let verdict = ["policy app", "could undo a revocation"];
+    assert_has(&import(&setup, &["--force"]).unwrap_err(), &verdict);
+    let follower = setup.follow(TOKEN);
+    allow(consul, "");
+    assert_has(&follower.stop().unwrap_err(), &verdict);
+    assert!(!may_read(remora, &secret, "a"));
+
+    allow(consul, "aaa");
+    import(&setup, &["--force"]).unwrap();
+    assert!(!may_read(remora, &secret, "aa"));
+}
+
+#[test]
+#[ignore = "needs Consul"]
 fn a_token_that_loses_a_right_is_copied_and_reported() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

@@ -6,6 +6,7 @@ mod logins;
 mod names;
 mod plan;
 mod read;
+mod revocations;
 mod rights;
 mod select;
 mod write;
@@ -23,6 +24,7 @@ use super::origins::Origins;
 use super::target::{Obstacles, Target};
 use crate::report::{Report, omitted};
 use read::Side;
+use revocations::Deletions;
 use select::{Reason, Selection, select};
 
 pub(super) use plan::{Mode, plan};
@@ -34,8 +36,6 @@ const CONCURRENCY: usize = 16;
 
 const CHANGED: &str = "it is new or changed in Consul, changed in Remora, or depends on a rejected \
                        item: run `remora import consul --only-acls --force --prune`";
-const REVOKED: &str = "it was revoked in Remora, or a restore has removed it: delete it in Consul \
-                       too, or create it again in Remora. No import makes it valid again";
 const GONE: &str = "it came from Consul, where it is deleted or can no longer be copied: run \
                     `remora import consul --only-acls --force --prune` with a token that does not \
                     depend on it";
@@ -105,10 +105,12 @@ async fn read_both(
         let translation = gains::Translation { names: &names, allows };
         let mut local = extra::only_in_remora(&present, &candidates);
         local.retain(|item| !origins.has(item));
+        let deletions = Deletions::new(&candidates, &present, origins, target.allows_by_default);
         let (mut known, mut methods) = (BTreeMap::new(), BTreeMap::<&str, String>::new());
         for item in &candidates {
             if item.kind == Kind::Method {
                 let gain = logins::find_gain(item, &candidates, &local, &policies, &translation);
+                let gain = gain.or_else(|| deletions.find_gain(item));
                 methods.extend(gain.map(|reason| (item.id.as_str(), reason)));
             }
             // The binding rules and tokens of an auth method follow it, and cannot exist without it.
@@ -118,13 +120,14 @@ async fn read_both(
                 let entry = known.entry(policies.of(item));
                 let [gain, loss] = entry.or_insert_with_key(|it| translation.compare(it)).clone();
                 reason = gain.map(|right| format!("it would gain {right}"));
+                reason = reason.or_else(|| deletions.find_gain(item));
                 selection
                     .losses
                     .extend(loss.map(|right| (item.label(), format!("it loses {right}"))));
             }
             match reason {
                 Some(reason) => selection.left_out.push((item.clone(), Reason::Blocked(reason))),
-                None => selection.copied.push(item.clone()),
+                None => selection.copied.push(deletions.unlink(item)),
             }
         }
     }
@@ -221,11 +224,13 @@ pub(super) async fn compare(
             }
         }
     }
-    for item in selection.copied {
-        if origins.is_logged_out(&item, &present) {
+    let (copied, allows) = (&selection.copied, target.allows_by_default);
+    for item in copied {
+        if origins.is_logged_out(item, &present) {
             report.skip(item.label(), "it has logged out in Remora, or a restore has removed it");
-        } else if !matches!(present.action(&item), Action::Keep(_)) {
-            let cause = if origins.is_revoked(&item, &present) { REVOKED } else { CHANGED };
+        } else if !matches!(present.action(item), Action::Keep(_)) {
+            let cause = revocations::find(item, &present, &items, copied, origins, allows);
+            let cause = cause.unwrap_or(CHANGED);
             let rejection = rejections.get(&(item.kind, item.id.clone()));
             report.differ(item.label(), rejection.map_or(cause, String::as_str));
         }

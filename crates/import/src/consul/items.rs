@@ -37,6 +37,10 @@ pub(super) struct Item {
     pub(super) body: Map<String, Value>,
     /// The ids of the linked policies and roles, by list and name.
     link_ids: BTreeMap<(&'static str, String), String>,
+    /// The links that `unlink` has taken out of the body, each with its list.
+    dropped_links: Vec<(&'static str, Value)>,
+    /// The index at which it was created or last updated.
+    pub(super) modified: u64,
 }
 
 impl Item {
@@ -46,6 +50,7 @@ impl Item {
             _ => Map::new(),
         };
         let id = kind.id_of(&body).unwrap_or_default().to_owned();
+        let modified = modify_index(&body);
         let derived = ["ID", "AccessorID", "Hash", "CreateTime", "CreateIndex", "ModifyIndex"];
         let editions = ["Namespace", "Partition", "AuthMethodNamespace", "Legacy"];
         body.retain(|name, value| {
@@ -76,14 +81,25 @@ impl Item {
         {
             *time = humantime::format_rfc3339_nanos(parsed).to_string();
         }
-        Item { kind, id, body, link_ids }
+        Item { kind, id, body, link_ids, dropped_links: Vec::new(), modified }
     }
 
-    /// Returns the body with links by id, which the renaming of a policy or role does not change.
+    /// Removes the link to a policy or role from what is written and compared.
+    pub(super) fn unlink(&mut self, item: &Item) {
+        let list = if item.kind == Kind::Policy { "Policies" } else { "Roles" };
+        let Some(Value::Array(links)) = self.body.get_mut(list) else { return };
+        let dropped = links.extract_if(.., |link| text_at(link, "/Name") == item.text("Name"));
+        self.dropped_links.extend(dropped.map(|link| (list, link)));
+    }
+
+    /// Returns the body with links by id, which neither `unlink` nor the renaming of a policy or role
+    /// changes.
     pub(super) fn linked_by_id(&self) -> Map<String, Value> {
         let mut body = self.body.clone();
         for list in LINKS {
             let Some(Value::Array(links)) = body.get_mut(list) else { continue };
+            let dropped = self.dropped_links.iter().filter(|(of, _)| *of == list);
+            links.extend(dropped.map(|(_, link)| link.clone()));
             for link in links.iter_mut() {
                 if let Some(id) = self.link_ids.get(&(list, text_at(link, "/Name").to_owned())) {
                     *link = id.as_str().into();
@@ -201,6 +217,11 @@ impl Item {
     }
 }
 
+/// Returns 0 for the response to the write of a query, which has no index.
+pub(super) fn modify_index(object: &Map<String, Value>) -> u64 {
+    object.get("ModifyIndex").and_then(Value::as_u64).unwrap_or(0)
+}
+
 /// Returns whether a value is Go's zero value, which releases of Consul omit or not.
 pub(super) fn is_blank(value: &Value) -> bool {
     match value {
@@ -253,6 +274,10 @@ impl<'a> Present<'a> {
     pub(super) fn find(&self, item: &Item) -> Option<&'a Item> {
         let by_id = self.by_id.get(&(item.kind, item.id.as_str()));
         by_id.copied().or_else(|| self.namesake(item))
+    }
+
+    pub(super) fn has_id(&self, kind: Kind, id: &str) -> bool {
+        self.by_id.contains_key(&(kind, id))
     }
 
     /// Returns the item with the same name or secret, whatever its id.

@@ -22,6 +22,9 @@ pub(super) struct Origins {
     /// A digest of each item as it was last copied. Only a difference to that is a change in Consul.
     #[serde(default)]
     versions: BTreeMap<String, Vec<u8>>,
+    /// What Remora had for each item when both were last equal.
+    #[serde(default)]
+    counterparts: BTreeMap<String, Counterpart>,
     /// The digests of the items whose creation is planned, or was interrupted.
     #[serde(default)]
     pending: BTreeMap<String, Vec<u8>>,
@@ -39,6 +42,15 @@ pub(super) struct Origins {
     pub(super) baseline: Option<Baseline>,
     #[serde(skip)]
     path: PathBuf,
+}
+
+/// Remora's copy of an item.
+#[derive(Serialize, Deserialize)]
+struct Counterpart {
+    /// Differs from Consul's id if Remora already had an item of that name.
+    id: String,
+    /// Its `Item::modified`. A later write was not made by an import.
+    modified: u64,
 }
 
 /// Consul's keys when Remora last had all of them. A rollback may discard only these versions.
@@ -101,12 +113,33 @@ impl Origins {
         self.versions.get(&name(item)) == Some(&version(item))
     }
 
-    /// Returns whether Consul's item is a token, or a way to get one, that may have been revoked in
-    /// Remora. One that a restore has removed looks the same, and must not be revived on a guess.
+    /// Returns whether Consul's item grants rights, and its copy was deleted in Remora. One that a
+    /// restore has removed looks the same, and must not be revived on a guess.
     pub(super) fn is_revoked(&self, item: &Item, in_remora: &Present<'_>) -> bool {
-        matches!(item.kind, Kind::Token | Kind::Method | Kind::Rule)
+        let grants_rights = item.kind != Kind::Query || !item.text("Token").is_empty();
+        grants_rights
             && in_remora.find(item).is_none()
             && self.versions.contains_key(&name(item))
+            && !self.is_renamed(item, in_remora)
+    }
+
+    /// Returns whether a policy or role that only its name has matched still exists under another.
+    fn is_renamed(&self, item: &Item, in_remora: &Present<'_>) -> bool {
+        let copy = self.counterparts.get(&name(item));
+        item.kind <= Kind::Role && copy.is_some_and(|copy| in_remora.has_id(item.kind, &copy.id))
+    }
+
+    /// Returns whether the copy of Consul's ACL object was edited or replaced in Remora since both
+    /// were equal.
+    pub(super) fn is_edited(&self, item: &Item, in_remora: &Present<'_>) -> bool {
+        let pair = in_remora.find(item).zip(self.counterparts.get(&name(item)));
+        // The write of a query returns no index, so an import's own would pass for an edit.
+        item.kind != Kind::Query && pair.is_some_and(|(old, copy)| old.modified > copy.modified)
+    }
+
+    /// Records that Remora's item with this id and `Item::modified` is equal to Consul's.
+    pub(super) fn set_counterpart(&mut self, item: &Item, id: &str, modified: u64) {
+        self.counterparts.insert(name(item), Counterpart { id: id.to_owned(), modified });
     }
 
     pub(super) fn is_logged_out(&self, item: &Item, in_remora: &Present<'_>) -> bool {
@@ -117,6 +150,9 @@ impl Origins {
 
     pub(super) fn set_pending(&mut self, item: &Item) {
         self.pending.insert(name(item), version(item));
+        // A renamed item gets a new copy, whose absence is no revocation until it was created.
+        self.versions.remove(&name(item));
+        self.counterparts.remove(&name(item));
     }
 
     /// Records the interrupted creations that have succeeded, so that a later change in Remora does
@@ -139,6 +175,14 @@ impl Origins {
     /// Records that the importer deletes the item, so that its absence is no revocation.
     pub(super) fn set_withdrawn(&mut self, item: &Item) {
         self.versions.remove(&name(item));
+        if item.kind <= Kind::Role {
+            // Consul may know it by another id.
+            for (original, copy) in &self.counterparts {
+                if copy.id == item.id && original.starts_with(item.kind.words().0) {
+                    self.versions.remove(original);
+                }
+            }
+        }
     }
 
     /// Returns whether Remora was restored since the last call.

@@ -12,7 +12,8 @@ use super::super::target::{Obstacles, Target};
 use super::read::Side;
 use super::select::{Reason, Selection};
 use super::{
-    CHANGED, GONE, LINKED, REVOKED, Scope, extra, gains, names, read_both, report_omissions, rights,
+    CHANGED, GONE, LINKED, Scope, extra, gains, names, omit_item, read_both, report_omissions,
+    revocations, rights,
 };
 use crate::consul::Options;
 use crate::report::Report;
@@ -111,9 +112,7 @@ pub(in crate::consul) async fn plan(
     if !origins.has_items() && !extra::shows_earlier_import(&items, &selection.copied) {
         origins.start = index;
     }
-    if mode.is_dry_run() {
-        planner.report_revoked(origins, report);
-    }
+    planner.report_revoked(origins, report);
     let (writes, unchanged) = planner.plan_writes(origins, obstacles);
     let mut plan = Plan { writes, deletions, enables_key_list_policy };
     planner.prevent_gains(&mut plan, origins, obstacles);
@@ -150,6 +149,12 @@ impl Planner<'_> {
 
     fn is_equal(&self, item: &Item) -> bool {
         matches!(self.present.action(item), Action::Keep(_))
+    }
+
+    /// Returns why writing the item could undo a revocation in Remora.
+    fn find_revocation(&self, item: &Item, origins: &Origins) -> Option<&'static str> {
+        let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
+        revocations::find(item, &self.present, self.items, copied, origins, allows)
     }
 
     fn note(&self, text: &str) {
@@ -228,19 +233,24 @@ impl Planner<'_> {
             if gains::narrows(item, &self.present, self.items, copied, allows) {
                 origins.set_outdated(item);
             } else if self.mode.follows() {
-                let cause = if origins.is_revoked(item, &self.present) { REVOKED } else { CHANGED };
+                let cause = self.find_revocation(item, origins).unwrap_or(CHANGED);
                 self.note(&format!("Remora was restored, and {} differs: {cause}", item.label()));
             }
         }
     }
 
-    /// Reports the revoked tokens that the comparison after an import would find.
+    /// Reports the revocations that the comparison after an import would find. A follower compares
+    /// only when it stops, so it reports at once that it does not copy a change in Consul.
     fn report_revoked(&self, origins: &Origins, report: &mut Report) {
         for item in &self.selection.copied {
-            if origins.is_revoked(item, &self.present)
-                && !origins.is_logged_out(item, &self.present)
-            {
-                report.differ(item.label(), REVOKED);
+            let Some(cause) = self.find_revocation(item, origins) else { continue };
+            if origins.is_logged_out(item, &self.present) {
+                continue;
+            }
+            if self.mode.is_dry_run() {
+                report.differ(item.label(), cause);
+            } else if self.mode.follows() && !origins.is_current(item) {
+                omit_item(report, item, cause);
             }
         }
     }
@@ -253,8 +263,11 @@ impl Planner<'_> {
     ) -> (Vec<(Item, Action)>, Vec<Kind>) {
         let (mut writes, mut unchanged) = (Vec::new(), Vec::new());
         for item in &self.selection.copied {
+            if let Some(old) = self.present.find(item).filter(|_| self.is_equal(item)) {
+                origins.set_counterpart(item, &old.id, old.modified);
+            }
             // Also with `--force`, which is the remedy for every other difference.
-            if origins.is_revoked(item, &self.present)
+            if self.find_revocation(item, origins).is_some()
                 || self.mode.follows() && !self.may_follow(item, origins, obstacles)
             {
                 continue;
@@ -310,6 +323,7 @@ impl Planner<'_> {
             let replacement = self.in_consul.find(token).filter(|item| {
                 !token.is_anonymous()
                     && !self.is_own(&token.id)
+                    && self.find_revocation(item, origins).is_none()
                     && (!self.mode.follows() || !origins.is_current(item) || self.is_equal(item))
             });
             if let Some(item) = replacement {

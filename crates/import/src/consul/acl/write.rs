@@ -7,7 +7,7 @@ use remora_admin_api::{AclRequest, DefaultPolicyParam};
 use remora_client::{Error, Reason};
 use remora_text::printable;
 
-use super::super::items::{Action, Item, Kind};
+use super::super::items::{Action, Item, Kind, modify_index};
 use super::super::origins::Origins;
 use super::super::target::Target;
 use super::plan::Plan;
@@ -103,7 +103,7 @@ async fn write_all<'a>(
     for batch in writes.chunks(CONCURRENCY) {
         let replies =
             join_all(batch.iter().map(|(item, action)| write(target, item, action, origins.start)));
-        for ((item, _), reply) in batch.iter().zip(replies.await) {
+        for ((item, action), reply) in batch.iter().zip(replies.await) {
             match reply {
                 Err(error) if is_outcome_unknown(&error) => return Err(error.into()),
                 Err(error) if error.has_reason(Reason::RevokedToken) => {
@@ -114,28 +114,41 @@ async fn write_all<'a>(
                     origins.set_current(item);
                 }
                 Err(error) => rejected.push((item, error)),
-                Ok(()) => origins.set_current(item),
+                Ok(modified) => {
+                    let id = if let Action::Update(id) = action { id } else { &item.id };
+                    origins.set_counterpart(item, id, modified);
+                    origins.set_current(item);
+                }
             }
         }
     }
     Ok(rejected)
 }
 
-async fn write(target: &Target<'_>, item: &Item, action: &Action, since: u64) -> Result<(), Error> {
+/// Returns the `Item::modified` of what it has written.
+async fn write(
+    target: &Target<'_>,
+    item: &Item,
+    action: &Action,
+    since: u64,
+) -> Result<u64, Error> {
     let api = &target.api;
     match action {
         Action::Update(id) | Action::Keep(id) => {
-            return api.update_object(item.kind, id, &item.body).await.map(drop);
+            return Ok(modify_index(&api.update_object(item.kind, id, &item.body).await?));
         }
-        Action::Fill => return api.update_object(item.kind, &item.id, &item.body).await.map(drop),
+        Action::Fill => {
+            return Ok(modify_index(&api.update_object(item.kind, &item.id, &item.body).await?));
+        }
         Action::Replace(id) => api.withdraw_object(item.kind, id).await?,
         Action::Create => {}
     }
-    let Err(error) = api.import_object(item.kind, &item.with_id(), since).await else {
-        return Ok(());
+    let error = match api.import_object(item.kind, &item.with_id(), since).await {
+        Ok(created) => return Ok(modify_index(&created)),
+        Err(error) => error,
     };
     // A repeated request fails if its first attempt has succeeded.
-    let lookup = api.object(item.kind, &item.id).await.map(drop);
+    let lookup = api.object(item.kind, &item.id).await.map(|found| modify_index(&found));
     lookup.map_err(|lookup| if is_outcome_unknown(&lookup) { lookup } else { error })
 }
 
