@@ -20,9 +20,10 @@
 //!   the floor is not above the known numbers, they jump by `FALLBACK_GAP` instead. An import has
 //!   no floor and continues etcd's revisions, unless the operator declares its data stale.
 //! * **No lock gets a second holder.** Current holders keep their locks (`replacement/locks.rs`).
-//! * **A revocation lasts.** The cluster that has saved the backup keeps its ACLs and users, unless
-//!   the operator asks for those of the backup (`AccessAfterRestore`). Even those do not disable
-//!   access control, unless the operator allows it (`Safeguards::allow_open`).
+//! * **A revocation lasts.** The cluster that has saved the backup keeps its ACLs, its users and
+//!   its prepared queries that lend a token, unless the operator asks for those of the backup
+//!   (`AccessAfterRestore`). Even those do not disable access control, unless the operator allows it
+//!   (`Safeguards::allow_open`).
 //! * **Running services stay registered.** A restore keeps the members, and what their agents have
 //!   registered (`commands/restore.rs`).
 //!

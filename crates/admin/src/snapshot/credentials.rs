@@ -7,6 +7,8 @@ use remora_access::{ANONYMOUS, AclToken, Grants, MANAGEMENT, User};
 use remora_admin_api::{AffectedClient, Names};
 use remora_state::State;
 
+use super::differences::{queries_missing_from, query_name};
+
 /// What a token or user has, such as `policy web`, each with its content.
 type Attachments = BTreeMap<String, Attachment>;
 
@@ -156,7 +158,10 @@ pub(super) fn revived(before: &State, after: &State) -> Vec<String> {
         let regains = role.permissions.iter().any(|it| !current.contains(it));
         regains.then(|| format!("former permissions of etcd role {name}"))
     });
-    let credentials = tokens.chain(methods).chain(rules).chain(users);
+    let queries = queries_missing_from(before, after)
+        .filter(|def| after.acl().enabled() && !def.token.is_empty())
+        .map(|def| format!("the token of prepared query {}", query_name(def)));
+    let credentials = tokens.chain(methods).chain(rules).chain(queries).chain(users);
     credentials.chain(attachments).chain(policies).chain(roles).collect()
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use remora_admin_api::{DataChanges, Names};
 use remora_model::LeaseId;
-use remora_state::{Key, KeyRow, State};
+use remora_state::{Key, KeyRow, QueryDef, State};
 
 use super::credentials::token_label;
 use super::upload::Transition;
@@ -91,6 +91,31 @@ pub(super) fn kept_access(transition: &Transition) -> Option<String> {
     is_kept.then(|| text.to_owned())
 }
 
+/// Names the backup's queries that are not restored, because they or their successors lend a token.
+pub(super) fn kept_queries(transition: &Transition) -> Option<String> {
+    let Transition { after, backup, .. } = transition;
+    let kept = queries_missing_from(after, backup).filter(|def| {
+        // One whose session has ended is lost for another reason.
+        def.session.is_none_or(|session| after.session(session).is_some())
+    });
+    let kept: Names = kept.map(query_name).collect();
+    (kept.count > 0)
+        .then(|| format!("prepared queries with a token: {kept}; --with-access restores them too"))
+}
+
+/// Returns the queries of `other` that `state` lacks, or has with another definition.
+pub(super) fn queries_missing_from<'a>(
+    state: &'a State,
+    other: &'a State,
+) -> impl Iterator<Item = &'a QueryDef> {
+    let defs = other.queries().map(|row| &row.def);
+    defs.filter(|def| state.query(def.id).is_none_or(|row| row.def != **def))
+}
+
+pub(super) fn query_name(def: &QueryDef) -> String {
+    if def.name.is_empty() { def.id.to_string() } else { def.name.clone() }
+}
+
 pub(super) fn key_name(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
@@ -146,14 +171,7 @@ fn catalog(before: &State, after: &State) -> [DataChanges; 3] {
             state.nodes().map(|(name, row)| (name, row.def.name.to_string(), &row.def))
         }),
         compare("prepared queries", both, |state| {
-            state.queries().map(|row| {
-                let name = if row.def.name.is_empty() {
-                    row.def.id.to_string()
-                } else {
-                    row.def.name.clone()
-                };
-                (row.def.id, name, &row.def)
-            })
+            state.queries().map(|row| (row.def.id, query_name(&row.def), &row.def))
         }),
     ]
 }

@@ -87,6 +87,7 @@ pub(super) fn summarize(
         summary.changes.extend(differences::besides_keys(before, after));
         summary.kept.extend(differences::kept_settings(transition));
         summary.kept.extend(differences::kept_access(transition));
+        summary.kept.extend(differences::kept_queries(transition));
         summary.affected.extend(credentials::affected(before, after));
         summary.affected.extend(affected::other_clients(before, after));
         if transition.before.identity().may_have_revoked_from(transition.backup.identity().cluster)

@@ -9,8 +9,10 @@ use remora_access::{
 };
 use remora_admin_api::{RestoreSummary, RestoredKeys};
 use remora_cluster::{AuthenticatedCaller, Cluster};
-use remora_model::{AclId, KeyRange, LeaseId, NodeId, limits};
-use remora_state::{Command, Put, Safeguards, State};
+use remora_model::{AclId, KeyRange, LeaseId, NodeId, QueryId, limits};
+use remora_state::{
+    AccessAfterRestore, Command, Put, QueryDef, QueryTarget, QueryTemplate, Safeguards, State,
+};
 
 use super::upload::Transition;
 use super::{differences, keys, preview};
@@ -32,7 +34,7 @@ fn transition(cluster: &Cluster, backup: &Arc<State>) -> Transition {
         cluster.snapshot(),
         State::clone(backup),
         &Safeguards::default(),
-        remora_state::AccessAfterRestore::Backup,
+        AccessAfterRestore::Backup,
     )
     .unwrap()
 }
@@ -86,6 +88,42 @@ async fn every_revoked_credential_is_named() {
     .map(String::from);
     assert_eq!(summary(&cluster, &backup, None).revived, Vec::from_iter(tokens.chain(users)));
     assert_eq!(summary(&cluster, &backup, Some("")), RestoreSummary::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_query_with_a_token_is_named_as_kept_or_as_revived() {
+    let cluster = solo();
+    cluster.overtake(Command::Acl(AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 }));
+    for (id, name, token) in [(1, "lending", "digest"), (2, "plain", "")] {
+        let def = QueryDef {
+            id: QueryId(id),
+            name: name.to_owned(),
+            session: None,
+            token: token.to_owned(),
+            template: QueryTemplate::default(),
+            target: QueryTarget { service: "db".to_owned(), ..QueryTarget::default() },
+            ttl: None,
+            ttl_text: String::new(),
+        };
+        cluster.overtake(Command::QueryPut { def, new: true });
+    }
+    let backup = cluster.snapshot();
+    for id in [1, 2] {
+        cluster.overtake(Command::QueryDelete(QueryId(id)));
+    }
+    let with_access = summary(&cluster, &backup, None);
+    assert_eq!(with_access.revived, ["the token of prepared query lending"]);
+    assert!(with_access.kept.is_empty());
+
+    let (guards, access) = (Safeguards::default(), AccessAfterRestore::Current);
+    let plain =
+        Transition::new(cluster.snapshot(), State::clone(&backup), &guards, access).unwrap();
+    let plain = preview::summarize(&plain, None, &BTreeMap::new()).unwrap();
+    assert_eq!(
+        plain.kept,
+        ["prepared queries with a token: lending; --with-access restores them too"]
+    );
+    assert!(plain.revived.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

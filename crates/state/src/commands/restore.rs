@@ -1,12 +1,15 @@
 //! Replaces the state by a backup, or by a survivor's state.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use imbl::OrdMap;
 
 use remora_access::table_diff::puts;
 use remora_model::{
-    Feature, Folded, Index, LeaseId, NodeId, Revision, Role, Source, lease_of_lock_key, limits,
+    Feature, Folded, Index, LeaseId, NodeId, QueryId, Revision, Role, Source, lease_of_lock_key,
+    limits,
 };
 
 use super::catalog::{remove_check, remove_instance, remove_node};
@@ -16,6 +19,7 @@ use crate::State;
 use crate::change::Change;
 use crate::command::{AccessAfterRestore, CommandRejected, Outcome};
 use crate::import_record::ImportRecord;
+use crate::prepared_query::QueryRow;
 use crate::rows::{ID_GAP, Key, LockDelay, Piece, SessionRow};
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no
@@ -98,7 +102,7 @@ pub(super) fn apply_backup(
         acl::restore(change_set, base, backup);
     }
     catalog(change_set, base, backup);
-    queries(change_set, base, backup);
+    queries(change_set, base, backup, access);
     sessions(change_set, base, backup);
     let import = import_record(base, backup, access);
     if base.import != import {
@@ -155,11 +159,45 @@ pub(super) fn keeps_a_lock(base: &State, id: LeaseId) -> bool {
 
 /// Restores the prepared queries and autopilot's settings. Queries whose session wasn't restored
 /// are removed with it. User events aren't restored.
-fn queries(change_set: &mut ChangeSet<'_>, base: &State, backup: &State) {
-    change_set.replace_table(&base.queries.rows, &backup.queries.rows, Change::Query);
+fn queries(
+    change_set: &mut ChangeSet<'_>,
+    base: &State,
+    backup: &State,
+    access: AccessAfterRestore,
+) {
+    // In a cluster that never had ACLs, the token of a query has lent nothing.
+    let rows = if access == AccessAfterRestore::Current && !base.acl.is_untouched() {
+        keep_queries_with_tokens(base, backup)
+    } else {
+        backup.queries.rows.clone()
+    };
+    change_set.replace_table(&base.queries.rows, &rows, Change::Query);
     if backup.autopilot.modified > 0 {
         change_set.push(Change::Autopilot(backup.autopilot.clone()));
     }
+}
+
+/// Returns the queries after a restore that keeps access control. A query lends the rights of its token
+/// to every caller, so one that has a token on either side stays as it is, or stays deleted.
+fn keep_queries_with_tokens(base: &State, backup: &State) -> OrdMap<QueryId, Arc<QueryRow>> {
+    let mut rows = OrdMap::new();
+    let mut names = BTreeSet::new();
+    for row in base.queries() {
+        let had_token = backup.query(row.def.id).is_some_and(|saved| !saved.def.token.is_empty());
+        let loses_session = row.def.session.is_some_and(|id| backup.session(id).is_none());
+        if (had_token || !row.def.token.is_empty()) && !loses_session {
+            names.extend(row.def.is_named().then(|| row.def.name.to_ascii_lowercase()));
+            rows.insert(row.def.id, row.clone());
+        }
+    }
+    for row in backup.queries().filter(|row| row.def.token.is_empty()) {
+        let is_name_taken =
+            row.def.is_named() && names.contains(&row.def.name.to_ascii_lowercase());
+        if !is_name_taken && !rows.contains_key(&row.def.id) {
+            rows.insert(row.def.id, row.clone());
+        }
+    }
+    rows
 }
 
 /// Restores the sessions with the locks that they hold. Sessions whose node wasn't restored end at

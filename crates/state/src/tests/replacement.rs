@@ -9,14 +9,17 @@ use remora_access::{
     AclChange, AclCommand, AclPolicy, AclTokenPut, DefaultPolicy, EncryptedSecret, InitialAccess,
     PasswordHash, ROOT, SecretId, UserCommand,
 };
-use remora_model::{AclId, ClusterTime, Digest, Feature, KeyRange, LeaseId, NodeId, SessionId};
+use remora_model::{
+    AclId, ClusterTime, Digest, Feature, KeyRange, LeaseId, NodeId, QueryId, SessionId,
+};
 
+use super::queries::query;
 use super::restore::{backup, restore, stage};
 use super::sessions::{session, with_node};
 use super::{TestStore, put};
 use crate::{
     AccessAfterRestore, Command, CommandRejected, EtcdData, EtcdKey, EtcdLease, EtcdUser,
-    EventsQuery, ImportRejected, KvCommand, Outcome, Put, RangeError, Replacement,
+    EventsQuery, ImportRejected, KvCommand, Outcome, Put, QueryDef, RangeError, Replacement,
     ReplacementSource, Safeguards, Settings, State,
 };
 
@@ -277,6 +280,67 @@ fn a_cluster_gets_back_what_it_has_revoked_only_on_request() {
         assert_eq!(has_revoked(&store.state), [is_revived; 2], "{source:?}");
         assert_eq!(store.state.has_same_access(&before), !is_revived);
         assert!(store.state.secret(AclId(10)).is_some() && store.state.password(ROOT).is_some());
+    }
+}
+
+fn put_query(store: &mut TestStore, def: QueryDef) {
+    let new = store.state.query(def.id).is_none();
+    run(store, Command::QueryPut { def, new });
+}
+
+fn lending(id: u128, name: &str, service: &str) -> QueryDef {
+    QueryDef { token: Digest([10; 32]).to_string(), ..query(id, name, service) }
+}
+
+fn queries(state: &State) -> Vec<QueryDef> {
+    state.queries().map(|row| row.def.clone()).collect()
+}
+
+#[test]
+fn a_query_that_lends_a_token_is_restored_only_with_access_control() {
+    let saved = vec![
+        lending(1, "deleted", "db"),
+        lending(2, "narrowed", "db"),
+        lending(3, "without-token", "db"),
+        lending(4, "same", "db"),
+        query(5, "plain", "db"),
+        query(6, "taken", "db"),
+    ];
+    let kept = vec![
+        lending(2, "narrowed", "web"),
+        query(3, "without-token", "db"),
+        lending(4, "same", "db"),
+        query(5, "plain", "db"),
+        lending(7, "Taken", "web"),
+    ];
+    for (case, mut store, source, is_own, expected) in [
+        ("plain", closed(), DATA, true, &kept),
+        ("with access", closed(), BACKUP, true, &saved),
+        ("another cluster", closed(), DATA, false, &saved),
+        ("no ACLs", with_node(), DATA, true, &saved),
+    ] {
+        for def in &saved {
+            put_query(&mut store, def.clone());
+        }
+        let data = backup(&store.state);
+        for id in [1, 5, 6] {
+            run(&mut store, Command::QueryDelete(QueryId(id)));
+        }
+        run(&mut store, Command::SessionCreate(session(1, "n1", &[])));
+        for def in [
+            lending(2, "narrowed", "web"),
+            query(3, "without-token", "db"),
+            lending(7, "Taken", "web"),
+            query(8, "newer", "web"),
+            QueryDef { session: Some(SessionId(1)), ..lending(9, "newer-session", "web") },
+        ] {
+            put_query(&mut store, def);
+        }
+        if !is_own {
+            store.state.identity.cluster = 2;
+        }
+        replace(&mut store, source, &data, at(FLOOR));
+        assert_eq!(&queries(&store.state), expected, "{case}");
     }
 }
 
