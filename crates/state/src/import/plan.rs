@@ -27,7 +27,7 @@ pub(crate) struct Plan {
     pub rows: Vec<Change>,
     /// The revision at which the history starts over. `None` if the key space stays as it is.
     pub rebase: Option<Revision>,
-    /// The users and roles of an earlier import that are missing here, or differ from etcd's.
+    /// The users and roles through which a repeated import may undo a revocation.
     pub revived: Vec<String>,
 }
 

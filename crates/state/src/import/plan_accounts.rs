@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_access::{AuthSwitch, ROOT, User, UserChange};
-use remora_model::limits;
+use remora_access::{AuthSwitch, Kind, ROOT, Role, User, UserChange};
+use remora_model::{KeyRange, limits};
 
 use super::plan::Plan;
 use crate::State;
@@ -76,7 +76,12 @@ impl Merge<'_> {
             plan.summary.count(Table::Roles, name.as_bytes(), action);
             if action != Action::Match {
                 plan.rows.push(Change::Account(UserChange::Role(name.clone(), Some(role.clone()))));
-                if self.is_repeated() {
+                // A new role grants nothing until a user gets it, and that change needs consent.
+                let may_revive = match accounts.role(name) {
+                    Some(old) => !is_within(role, old),
+                    None => action == Action::Revive,
+                };
+                if self.is_repeated() && may_revive {
                     plan.revived.push(format!("role {}", printable(name.as_bytes())));
                 }
             }
@@ -109,9 +114,12 @@ impl Merge<'_> {
             };
             plan.summary.count(Table::Users, name.as_bytes(), action);
             if action != Action::Match {
+                let only_loses_roles = same_password.is_some_and(|old| {
+                    user.no_password == old.no_password && user.roles.is_subset(&old.roles)
+                });
                 plan.rows.push(put_user(name, user));
                 plan.rows.push(Change::Password(name.clone(), hash.cloned()));
-                if self.is_repeated() {
+                if self.is_repeated() && !only_loses_roles {
                     plan.revived.push(format!("user {}", printable(name.as_bytes())));
                 }
             }
@@ -133,6 +141,21 @@ impl Merge<'_> {
             }
         }
     }
+}
+
+/// Returns whether each permission of `role` is part of one that `old` has.
+fn is_within(role: &Role, old: &Role) -> bool {
+    [Kind::Read, Kind::Write].into_iter().all(|kind| {
+        ranges(role, kind).all(|range| ranges(old, kind).any(|held| held.includes(range)))
+    })
+}
+
+/// Returns the ranges on which a role grants `Kind::Read` or `Kind::Write`.
+fn ranges(role: &Role, kind: Kind) -> impl Iterator<Item = &KeyRange> {
+    let permissions = role.permissions.iter();
+    permissions
+        .filter(move |permission| permission.kind == kind || permission.kind == Kind::ReadWrite)
+        .map(|permission| &permission.range)
 }
 
 fn put_user(name: &Arc<str>, user: User) -> Change {

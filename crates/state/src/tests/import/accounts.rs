@@ -4,7 +4,9 @@ use remora_access::{Kind, PasswordHash, Permission, ROOT, UserCommand};
 use remora_model::KeyRange;
 
 use super::{NOW, TestStore, cluster, conflicts, counts, import};
-use crate::{Command, EtcdData, EtcdRole, EtcdUser, Outcome};
+use crate::{
+    AccessAfterRestore, BackupReader, Command, EtcdData, EtcdRole, EtcdUser, Outcome, Safeguards,
+};
 
 fn user(name: &str, hash: &str, roles: &[&str]) -> EtcdUser {
     let roles = roles.iter().map(|role| (*role).to_owned()).collect();
@@ -51,6 +53,45 @@ fn a_user_that_was_deleted_here_comes_back_only_with_force() {
     change(&mut store, [UserCommand::UserDelete("bob".into())]);
     let later = EtcdData { revision: 2, ..etcd(true) };
     assert_eq!(conflicts(import(&mut store, later, false)), ["user bob"]);
+}
+
+fn needs_consent(store: &TestStore, data: EtcdData) -> bool {
+    let mut reader = BackupReader::default();
+    reader.push(&data.into_backup().unwrap()).unwrap();
+    let (_, source) = reader.finish().unwrap();
+    let access = AccessAfterRestore::Current;
+    store.state.preview_import(&source, true, &Safeguards::default(), access).is_err()
+}
+
+#[test]
+fn a_repeated_import_needs_consent_only_if_somebody_may_gain_a_right() {
+    let mut store = cluster();
+    import(&mut store, etcd(true), false).unwrap();
+    for (kind, key, end, expected) in [
+        (Kind::Write, "b", "", false),
+        (Kind::Read, "0", "9", false),
+        (Kind::ReadWrite, "0", "9", true),
+        (Kind::Read, "b", "c", true),
+    ] {
+        let mut data = etcd(true);
+        data.roles[0].permissions = vec![permission(kind, key, end)];
+        assert_eq!(needs_consent(&store, data), expected, "{kind:?} {key} {end}");
+    }
+    for (case, bob, expected) in [
+        ("an unused role", user("bob", "$2a$10$bob", &["app"]), false),
+        ("fewer roles", user("bob", "$2a$10$bob", &[]), false),
+        ("another role", user("bob", "$2a$10$bob", &["new"]), true),
+        ("another password", user("bob", "$2a$10$old", &[]), true),
+    ] {
+        let mut data = etcd(true);
+        let permissions = vec![permission(Kind::Read, "c", "")];
+        data.roles.push(EtcdRole { name: "new".to_owned(), permissions });
+        data.users[1] = bob;
+        assert_eq!(needs_consent(&store, data), expected, "{case}");
+    }
+    change(&mut store, [UserCommand::RoleDelete("app".into())]);
+    let users = vec![user(ROOT, "$2a$10$root", &[ROOT])];
+    assert!(needs_consent(&store, EtcdData { users, ..etcd(true) }), "a deleted role");
 }
 
 #[test]
