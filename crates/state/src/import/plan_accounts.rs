@@ -60,7 +60,7 @@ impl Merge<'_> {
 
     /// Any user may then have been imported and deleted since: the record has only the last import.
     fn is_repeated(&self) -> bool {
-        !self.last.users.is_empty() || !self.last.roles.is_empty()
+        self.base.import.is_some() && !self.base.accounts.are_untouched()
     }
 
     fn is_protected(&self, name: &str) -> bool {

@@ -95,6 +95,18 @@ fn a_repeated_import_needs_consent_only_if_somebody_may_gain_a_right() {
 }
 
 #[test]
+fn an_import_without_users_does_not_hide_the_earlier_ones() {
+    let mut store = cluster();
+    let without_users = EtcdData { revision: 1, ..EtcdData::default() };
+    import(&mut store, without_users.clone(), true).unwrap();
+    assert!(!needs_consent(&store, etcd(false)), "the cluster never had a user");
+    import(&mut store, etcd(false), true).unwrap();
+    change(&mut store, [UserCommand::UserDelete("bob".into())]);
+    import(&mut store, without_users, true).unwrap();
+    assert!(needs_consent(&store, etcd(false)));
+}
+
+#[test]
 fn users_and_roles_are_kept_as_they_were() {
     for auth_enabled in [false, true] {
         let mut store = cluster();
