@@ -30,9 +30,4 @@ ALLOWED = [
         "the revoked right works again",
         "The server was installed from a copy of the earlier files, and no restore ends the token in a server's config.",
     ),
-    (
-        "defaults/revoked/edge-revoked/other-name",
-        "the revoked right works again",
-        "The hosts of an app share its join token. `revoke` excludes one name, and says to retire the token.",
-    ),
 ]

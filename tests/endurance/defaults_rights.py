@@ -1,6 +1,9 @@
 """Every way to revoke. Creating a `Right` grants it."""
 
+import re
 from abc import ABC, abstractmethod
+
+from harness.wait import require
 
 from .cluster import Refused, wait_until
 from .defaults_host import DATA, Host
@@ -231,7 +234,11 @@ class RevokedEdge(Membership):
         site.install(self.holder, "app-web")
 
     def revoke(self) -> None:
-        self.site.run("remora revoke web1")
+        """The hosts of an app share its join token, so the command must not succeed while that is valid."""
+        result = self.site.attempt("remora revoke web1")
+        advice = re.findall(r"`(remora join-token retire \w+)`", result.stderr)
+        require(result.returncode != 0 and bool(advice), f"`revoke` leaves the join token: {result.stdout}")
+        self.site.run(advice[0])
 
     def retire_token(self) -> None:
         self.site.run('remora join-token retire "$(cut -d - -f 4 app-web/join-token)"')

@@ -27,7 +27,7 @@ def removed(namespace: Namespace) -> None:
 
     release.remora("servers", "remove", server)
     wait_for_refusal(namespace, server)
-    release.remora("revoke", sidecar)
+    release.remora("revoke", sidecar, "--keep-token")
     namespace.kubectl("delete", "pod", server, "web-0")
     namespace.apply(pod)
     wait_for_refusal(namespace, server)

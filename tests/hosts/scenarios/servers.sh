@@ -101,7 +101,7 @@ remora snapshot save last.backup
 fails 's3.exmaple' remora servers remove s3.exmaple
 fails 'without its data' on s3.example 'sed -i "s,^data_dir: .*,&/new," s3.example/remora.yaml; s3.example/install'
 remora servers remove "s3=$(host_address s3.example)"
-remora revoke web1
+fails 'keep-token' remora revoke web1
 ssh $edge systemctl restart remora
 for host in s3.example $edge; do
     await ssh "$host" '{ remora ready; remora status --json; } 2>&1 | grep -e --undo'
