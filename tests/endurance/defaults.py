@@ -6,7 +6,7 @@ from functools import partial
 
 from harness.wait import Failure, require
 
-from . import defaults_commands
+from . import defaults_commands, defaults_pending
 from .cluster import DEADLINE, wait_until
 from .defaults_host import Host
 from .defaults_returns import Return, list_returns, replace_disk
@@ -66,7 +66,7 @@ def check_revocation(kind: type[Right], bring_back: Return) -> None:
 
 
 def cells() -> dict[str, Callable[[], None]]:
-    table = defaults_commands.cells()
+    table = defaults_commands.cells() | defaults_pending.cells()
     for name, kind in RIGHTS.items():
         for event, bring_back in list_returns(kind).items():
             table[f"defaults/revoked/{name}/{event}"] = partial(check_revocation, kind, bring_back)
