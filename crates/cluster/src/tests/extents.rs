@@ -52,6 +52,13 @@ async fn start(config: Config, max_extent: Extent) -> Agent {
     agent
 }
 
+/// Writes `count` keys of 256 KiB below `large/`.
+async fn put_large_keys(server: &Agent, count: usize) {
+    for number in 0..count {
+        server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
+    }
+}
+
 fn lists(agent: &Agent, service: &str) -> bool {
     agent.cluster.snapshot().healthy(service, None).count() == 1
 }
@@ -89,9 +96,7 @@ async fn a_starting_edge_follows_the_catalog_and_registers_while_many_keys_arriv
     let servers = world.servers(3).await;
     // An edge soon leaves the leader for a follower.
     let server = servers.iter().find(|it| it.cluster.leader_term().is_some()).unwrap();
-    for number in 0..8 {
-        server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
-    }
+    put_large_keys(server, 8).await;
     // The source cannot encode the keys while all of its memory for that is taken.
     let snapshots = &memory::budget().edge_snapshots;
     let taken = snapshots.acquire(u64::MAX).await;
@@ -110,6 +115,24 @@ async fn a_starting_edge_follows_the_catalog_and_registers_while_many_keys_arriv
     assert!(edge.cluster.snapshot().holds_all_keys() && edge.has("large/0"));
     server.put("later", "1").await;
     until("changes arrive", || edge.has("later") && lists(&edge, "web")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_starting_edge_gets_few_keys_with_the_catalog() {
+    let world = World::new();
+    let server = world.servers(1).await.remove(0);
+    put_large_keys(&server, 1).await;
+    register(&server, "db").await;
+    // This delays the whole state, but would not delay a stream of the catalog.
+    let snapshots = &memory::budget().edge_snapshots;
+    let taken = snapshots.acquire(u64::MAX).await;
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(!edge.cluster.knows_own_node());
+
+    drop(taken);
+    until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+    assert!(lists(&edge, "db") && edge.has("large/0") && edge.cluster.cluster_status().synced);
 }
 
 #[tokio::test(start_paused = true)]
