@@ -146,10 +146,9 @@ impl ReplicationReceiver {
     ) -> Option<Offer> {
         let Offer { source, stream, status, connect_time } = offer;
         let sources = self.sources.clone();
-        let review = SourceReview {
+        let mut review = SourceReview {
             sources: &sources,
-            // The keys may have arrived by the time a successor is found.
-            options: self.applier.options.with_keys(),
+            options: self.applier.options,
             addr: source.addr,
             connect_time,
             may_leave_leader: !self.has_left_leader,
@@ -167,6 +166,12 @@ impl ReplicationReceiver {
         let ended = loop {
             if self.applier.state().applied().index >= begun_at {
                 replica.end_catch_up();
+            }
+            // A successor that was requested during the start may bring only the catalog, which
+            // must not replace a state with keys.
+            if review.options.is_starting() && !self.applier.options.is_starting() {
+                review.options = self.applier.options;
+                better_source.set(review.until_better_source());
             }
             if self.applier.has_catalog_first() && key_transfer.is_terminated() {
                 let applier = self.applier.for_keys();

@@ -31,6 +31,7 @@ pub enum Reason {
 }
 
 /// The review of one stream.
+#[derive(Clone, Copy)]
 pub struct SourceReview<'a> {
     pub sources: &'a Sources,
     pub options: RequestOptions,
@@ -43,7 +44,7 @@ pub struct SourceReview<'a> {
 }
 
 impl SourceReview<'_> {
-    pub async fn until_better_source(&self) -> (Offer, Reason) {
+    pub async fn until_better_source(self) -> (Offer, Reason) {
         tokio::select! {
             biased;
             (offer, fitness) = self.until_fitter_source() => (offer, Reason::Unfit(fitness)),
@@ -76,7 +77,9 @@ impl SourceReview<'_> {
         loop {
             let is_unfit = |fitness| match fitness {
                 Fitness::Leaderless | Fitness::Slow => true,
-                Fitness::Leader => may_leave_leader && self.has_other_members() && self.has_state(),
+                // A switch would restart the transfer of the keys.
+                Fitness::Leader if self.sources.replica.awaits_keys() => false,
+                Fitness::Leader => may_leave_leader && self.has_other_members(),
                 Fitness::Good => false,
             };
             let current = self.until_fitness(is_unfit).await;
@@ -97,13 +100,6 @@ impl SourceReview<'_> {
                 }
             }
         }
-    }
-
-    /// Returns whether the catalog and the keys have arrived. An earlier switch would fetch both as one
-    /// snapshot, and the catalog would stand still until that is complete.
-    fn has_state(&self) -> bool {
-        let replica = &self.sources.replica;
-        replica.snapshot().is_bootstrapped() && !replica.awaits_keys()
     }
 
     fn has_other_members(&self) -> bool {
@@ -141,7 +137,7 @@ impl SourceReview<'_> {
     async fn challenge(&self) -> Offer {
         // The keys fill a slow link, so any source looks slow, and a switch would start them anew.
         if self.sources.replica.awaits_keys() {
-            self.until_fitness(|_| self.has_state()).await;
+            self.until_fitness(|_| !self.sources.replica.awaits_keys()).await;
         }
         let started = Instant::now();
         sleep(HEAD_START).await;

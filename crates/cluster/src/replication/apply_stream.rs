@@ -140,9 +140,9 @@ impl RequestOptions {
         RequestOptions { earlier_history, relay, max_extent, max_state, anew: false, is_starting }
     }
 
-    /// Returns these options for a stream that must bring all that the agent is to hold.
-    pub fn with_keys(self) -> RequestOptions {
-        RequestOptions { is_starting: false, ..self }
+    /// Returns whether a stream may bring the catalog first, and leave the keys to another one.
+    pub fn is_starting(&self) -> bool {
+        self.is_starting
     }
 
     /// Returns the request for a stream that continues from `state`.
@@ -258,7 +258,7 @@ impl StreamApplier {
         writer.disable_feed();
         writer.exclude_from_budget();
         let earlier_history = self.options.history(self.state());
-        let options = RequestOptions { earlier_history, ..self.options.with_keys() };
+        let options = RequestOptions { earlier_history, is_starting: false, ..self.options };
         StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
     }
 
