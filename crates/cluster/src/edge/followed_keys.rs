@@ -3,6 +3,7 @@
 //! The edge sends the ranges and the position of the keys that it holds. This is a long poll: a
 //! server answers with the difference once a key, the policies or the ranges have changed.
 
+use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use remora_lifecycle::Backoff;
 use remora_model::Feature;
 use remora_rpc::ConnectionPool;
-use remora_state::{HeldKeys, KeyDiff, KnownKeys, Topic};
+use remora_state::{HeldKeys, KeyDiff, KnownKeys, NotHeld, Topic};
 
 use super::Edge;
 use super::exposed_ranges::ExposedRanges;
@@ -23,8 +24,11 @@ use crate::peer::delivery::Delivery;
 use crate::peer::messages::FollowedKeys;
 use crate::peer::retry::LeaderClient as _;
 
-/// Timeout of a request: longer than a server takes to catch up and to wait for a change.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(14);
+/// Timeout of a request: enough for `limits::HELD_KEYS` at 256 kbit/s. It need not detect a dead
+/// server, because a connection fails after a few seconds of silence.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// How long keys that have arrived wait for the view to catch up with them.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(14);
 /// How often a server verifies the checksum of the edge's keys. Differences alone would never
 /// repair a damaged row.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -60,6 +64,10 @@ pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
         if verifies {
             known.checksum = state.held_keys().map(|keys| keys.checksum());
         }
+        // A server answers at once if a range is new. That response may be large, and a
+        // cancellation would not stop it: the next request would only fetch the same keys again.
+        let is_pending = |range| matches!(state.holds_range(range), Err(NotHeld::Pending(_)));
+        let is_fetching = knows_diffs && known.ranges().any(is_pending);
         // A snapshot would keep withdrawn values in memory.
         drop(state);
         if exposed.exceed(&held) {
@@ -79,6 +87,9 @@ pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
         };
         // A reader that subscribes to the same keys again does not cancel the request.
         let wants_others = async {
+            if is_fetching {
+                pending::<()>().await;
+            }
             while subscriptions.changed().await.is_ok() && edge.replica.subscribed_keys() == asked {
             }
         };
@@ -135,7 +146,7 @@ async fn poll(
     if diff.has_rows() {
         // Keys must not be newer than the view, whose tokens and policies authorize their
         // readers. Without a quorum, a relay may stay behind one server, but not behind its own.
-        let reached = timeout(REQUEST_TIMEOUT, edge.catch_up(&edge.replica, index)).await;
+        let reached = timeout(CATCH_UP_TIMEOUT, edge.catch_up(&edge.replica, index)).await;
         reached.map_err(|_| RequestError::Declined(server))?;
     }
     Ok((index, diff))

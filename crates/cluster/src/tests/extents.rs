@@ -7,9 +7,11 @@ use tokio::time::sleep;
 
 use remora_lifecycle::memory;
 use remora_model::{Folded, NodeId, ServiceDef, Source};
+use remora_replica::Watch;
 use remora_state::{CatalogOp, Command, Extent, NodeDef, Outcome, Topic};
 
 use super::world::{Agent, SOON, World, until};
+use crate::peer::delivery::Recipient;
 use crate::{Config, KeepAlive, TtlStatus};
 
 /// Returns a node that no agent runs on.
@@ -57,6 +59,10 @@ async fn put_large_keys(server: &Agent, count: usize) {
     for number in 0..count {
         server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
     }
+}
+
+fn watch_prefix(agent: &Agent, prefix: &str) -> Watch {
+    agent.cluster.watch([Topic::Prefix(Bytes::from(prefix.to_owned()))])
 }
 
 fn lists(agent: &Agent, service: &str) -> bool {
@@ -166,6 +172,53 @@ async fn a_switch_of_the_source_brings_the_catalog_first_only_until_the_keys_hav
         drop(taken);
         until("the keys arrive", || edge.has("large/0")).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_in_use_cross_a_slow_link_once_while_more_subscriptions_begin() {
+    let (world, network) = World::with_test_network();
+    let server = world.servers(1).await.remove(0);
+    put_large_keys(&server, 16).await;
+    server.put("small/3/a", "1").await;
+    server.put("later/a", "1").await;
+    let edge = start(world.edge("e1", &[server.addr()]), Extent::Catalog).await;
+    // 4 MiB take 34 s at 1 Mbit/s.
+    network.throttle(server.name(), "e1", 125_000);
+    let mut watches = vec![watch_prefix(&edge, "large/")];
+    for number in 0..4 {
+        sleep(Duration::from_secs(1)).await;
+        watches.push(watch_prefix(&edge, &format!("small/{number}/")));
+    }
+    sleep(Duration::from_secs(40)).await;
+    assert!(edge.has("large/15") && edge.has("small/3/a"));
+
+    // A new subscription does not wait for the end of an idle poll.
+    watches.push(watch_prefix(&edge, "later/"));
+    sleep(Duration::from_secs(1)).await;
+    assert!(edge.has("later/a"));
+    drop(watches);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edge_leaves_a_server_that_falls_silent_while_it_sends_keys() {
+    let (world, network) = World::with_test_network();
+    let servers = world.servers(3).await;
+    put_large_keys(&servers[0], 4).await;
+    let relay = start(world.relay("r1", &[servers[0].addr()]), Extent::All).await;
+    let edge = start(world.edge("e1", &[relay.addr()]), Extent::Catalog).await;
+    until("it follows the relay", || edge.cluster.cluster_status().upstream == Some(relay.addr()))
+        .await;
+    let selector = edge.cluster.backend_slot.edge().unwrap().selector.clone();
+    let chosen = selector.choose(Recipient::Server);
+    let server = servers.iter().find(|it| Some(it.addr()) == chosen).unwrap();
+    network.throttle(server.name(), "e1", 125_000);
+    network.throttle(server.name(), "r1", 125_000);
+    let _watch = watch_prefix(&edge, "large/");
+    sleep(Duration::from_secs(2)).await;
+    assert!(!edge.has("large/0"));
+    network.cut_both_ways(server.name(), "e1");
+    network.cut_both_ways(server.name(), "r1");
+    until("another server sends the keys", || edge.has("large/0")).await;
 }
 
 #[tokio::test(start_paused = true)]

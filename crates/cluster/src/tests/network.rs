@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
 
 use remora_net::{BindError, Connection, PeerListener, PeerNetwork, ResolveError};
 
@@ -28,6 +30,8 @@ struct Topology {
     cut: BTreeSet<(String, String)>,
     /// Pairs of agents without a route: connecting fails at once.
     blocked: BTreeSet<(String, String)>,
+    /// The bytes per second of each connection from the first agent to the second.
+    rates: BTreeMap<(String, String), u32>,
 }
 
 type Accepted = (Connection, SocketAddr);
@@ -74,6 +78,11 @@ impl TestNetwork {
     pub fn cut_both_ways(&self, one: &str, other: &str) {
         self.cut(one, other);
         self.cut(other, one);
+    }
+
+    /// Limits the rate at which `from` sends to `to`, on each connection.
+    pub fn throttle(&self, from: &str, to: &str, bytes_per_second: u32) {
+        self.plan().rates.insert((from.to_owned(), to.to_owned()), bytes_per_second);
     }
 
     /// Restores all links, and delivers what was held back.
@@ -123,6 +132,10 @@ async fn carry(
     let mut bytes = vec![0; 16 * 1024];
     loop {
         let read = from.read(&mut bytes).await.unwrap_or(0);
+        let rate = test_network.plan().rates.get(&link).copied();
+        if let Some(rate) = rate {
+            sleep(Duration::from_secs(read as u64) / rate).await;
+        }
         test_network.passes(&link.0, &link.1).await;
         if read == 0 || to.write_all(&bytes[..read]).await.is_err() {
             let _ = to.shutdown().await;
