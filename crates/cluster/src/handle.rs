@@ -220,22 +220,54 @@ impl Cluster {
         }
         match consistency {
             Consistency::Linearizable => backend.read().await,
-            Consistency::Local if backend.is_synced() => Ok(self.snapshot()),
+            Consistency::Local if self.has_state() => Ok(self.snapshot()),
             Consistency::Local => Err(ReadError::NotSynced),
         }
     }
 
     /// Returns this agent's state once it has synced. An older state may lack the rules that forbid
     /// a request. Waits up to `limits::LEADER_TIMEOUT` if the agent has joined.
+    ///
+    /// A starting edge returns its catalog without waiting for the keys. That state is a view, like
+    /// that of an edge which holds only the keys in use.
     pub async fn synced(&self) -> Result<Arc<State>, ReadError> {
         match (self.read(Consistency::Local).await, self.backend_slot.backend()) {
             (Err(ReadError::NotSynced), Some(backend)) => {
+                let has_state = match backend.edge() {
+                    Some(edge) => edge.until_has_state().boxed(),
+                    None => backend.until_synced(),
+                };
                 // The next read tells whether it was in time.
-                let _ = timeout(limits::LEADER_TIMEOUT, backend.until_synced()).boxed().await;
+                let _ = timeout(limits::LEADER_TIMEOUT, has_state).await;
                 self.read(Consistency::Local).await
             }
             (known, _) => known,
         }
+    }
+
+    /// Returns whether this is a starting edge that has the catalog, and whose keys are on their way.
+    pub fn awaits_keys(&self) -> bool {
+        self.backend_slot.edge().is_some_and(|edge| edge.has_catalog_first())
+    }
+
+    /// Waits up to `limits::LEADER_TIMEOUT` for keys that are on their way. For a request about keys
+    /// that cannot be forwarded.
+    pub async fn wait_for_keys(&self) -> Result<(), ReadError> {
+        self.synced().await?;
+        if self.awaits_keys() {
+            let arrived = timeout(limits::LEADER_TIMEOUT, self.until_synced()).boxed().await;
+            arrived.map_err(|_| ReadError::NotSynced)?;
+        }
+        Ok(())
+    }
+
+    /// Like `is_synced`, but the keys of a starting edge may still be missing.
+    fn has_state(&self) -> bool {
+        let has_state = self.backend_slot.with_backend(|backend| match backend.edge() {
+            Some(edge) => edge.has_state() && edge.outdated().is_none(),
+            None => backend.is_synced(),
+        });
+        has_state.unwrap_or(false)
     }
 
     fn is_synced(&self) -> bool {

@@ -15,7 +15,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use tokio::time::timeout_at;
 
 use remora_access::{Caller, Resource, RoutePermission};
-use remora_forward::{ForwardError, FromEdge, NEEDS_TOKEN, NOT_FORWARDED, SentAt};
+use remora_forward::{ForwardError, FromEdge, NEEDS_TOKEN, NOT_FORWARDED, SentAt, Subject};
 use remora_http::{AuditEntry, url};
 use remora_model::limits;
 use remora_state::{NotHeld, Topic};
@@ -202,6 +202,14 @@ fn is_blocked(blocked: &[String], raw: &str) -> bool {
 /// Serves a client of the control socket. It has no token to forward, so an edge with policies
 /// replicates the requested keys for as long as the request takes, as it would for a template.
 async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+    if placement(&call) == Placement::Holder(Subject::Keys) {
+        let arrived = if call.route.endpoint == Endpoint::Watch {
+            call.frontend.forwarder.delay_watch().await
+        } else {
+            call.frontend.cluster.wait_for_keys().await
+        };
+        arrived.map_err(|error| call.failed_read(error.into()))?;
+    }
     // These handlers would take what the agent does not hold for nonexistent. The others fail.
     let needs_all = matches!(call.route.class(), "session" | "operator")
         || matches!(call.route.endpoint, Endpoint::Txn | Endpoint::AgentMembers);
@@ -244,6 +252,10 @@ async fn serve_on_edge(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         Placement::LocalFirst => None,
         Placement::Holder(subject) => Some(subject),
     };
+    if call.route.endpoint == Endpoint::Watch && subject == Some(Subject::Keys) {
+        let arrived = call.frontend.forwarder.delay_watch().await;
+        arrived.map_err(|error| call.failed_read(error.into()))?;
+    }
     let is_needed = match &subject {
         Some(subject) => call.frontend.forwarder.is_needed(subject).await,
         None => Ok(false),

@@ -258,7 +258,8 @@ impl Edge {
         while !condition(self) && applied.changed().await.is_ok() {}
     }
 
-    fn has_state(&self) -> bool {
+    /// Returns whether this agent has a state to answer from. The keys may still be missing.
+    pub fn has_state(&self) -> bool {
         self.replica.snapshot().is_bootstrapped() && !self.replica.is_catching_up()
     }
 

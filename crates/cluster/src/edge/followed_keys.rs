@@ -48,7 +48,10 @@ pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
         let mut subscriptions = edge.replica.key_subscriptions();
         let asked = edge.replica.subscribed_keys();
         let state = edge.replica.snapshot();
-        let Some((mut known, held)) = state.known_keys(&asked).zip(state.held_ranges()) else {
+        // While all keys are on their way, a request would fetch some twice, and would be refused
+        // for a large range. Their readers see them as pending.
+        let known = state.known_keys(&asked).filter(|_| !edge.replica.awaits_keys());
+        let Some((mut known, held)) = known.zip(state.held_ranges()) else {
             drop((state, subscriptions));
             // A new state wakes all subscribers.
             members.changed().await;

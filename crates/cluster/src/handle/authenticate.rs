@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     async fn resolve(&self, credential: &Credential) -> Result<AuthenticatedCaller, ReadError> {
-        let is_open = || self.is_synced() && !self.snapshot().requires_authentication();
+        let is_open = || self.has_state() && !self.snapshot().requires_authentication();
         if *credential == Credential::Nothing || is_open() {
             return Ok(AuthenticatedCaller::nobody());
         }

@@ -1,5 +1,5 @@
 //! Chooses the state from which this agent reads its own node. `server/own_node.rs` explains why a
-//! server may have two. A starting edge knows its node before it has its keys.
+//! server may have two.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::time::timeout;
 
-use remora_model::limits;
 use remora_state::State;
 
 use super::{Cluster, Consistency};
@@ -27,19 +26,13 @@ impl Cluster {
     /// Returns whether [`Cluster::own_node_snapshot`] has caught up with the cluster.
     pub fn knows_own_node(&self) -> bool {
         // In this order, so that a sync in between is not missed.
-        self.own_node_view().is_some() || self.is_synced()
+        self.own_node_view().is_some() || self.has_state()
     }
 
     /// Like [`Cluster::synced`], for a request that concerns only this agent's node.
     pub async fn synced_own_node(&self) -> Result<Arc<State>, ReadError> {
-        let starting = self.backend_slot.edge().filter(|edge| !edge.is_synced());
-        if let Some(edge) = &starting {
-            // The read below tells whether it was in time.
-            let _ = timeout(limits::LEADER_TIMEOUT, edge.until_has_state()).boxed().await;
-        }
         match self.own_node_view() {
             Some(view) => Ok(view),
-            None if starting.is_some() => self.read(Consistency::Local).await,
             None => self.synced().await,
         }
     }
@@ -61,9 +54,6 @@ impl Cluster {
 
     /// Returns a current state that has this agent's node, but does not count as a sync.
     fn own_node_view(&self) -> Option<Arc<State>> {
-        if let Some(edge) = self.backend_slot.edge() {
-            return edge.has_catalog_first().then(|| self.snapshot());
-        }
         Some(self.backend_slot.server()?.own_node_snapshot()).filter(|state| state.view().is_some())
     }
 }

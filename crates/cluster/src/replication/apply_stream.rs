@@ -14,6 +14,7 @@
 //!
 //! If there are many keys, an edge's first stream is a view too (`CatalogFirst`). The whole state
 //! arrives on a second stream meanwhile (`edge/key_transfer.rs`), and only that counts as the sync.
+//! Until then, requests are served as on any edge with a view.
 //!
 //! # Invariants
 //!

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use remora_lifecycle::memory;
-use remora_model::{Folded, NodeId, ServiceDef, Source};
+use remora_model::{Folded, KeyRange, NodeId, ServiceDef, Source};
 use remora_replica::Watch;
-use remora_state::{CatalogOp, Command, Extent, NodeDef, Outcome, Topic};
+use remora_state::{CatalogOp, Command, Extent, NodeDef, NotHeld, Outcome, Topic};
 
 use super::world::{Agent, SOON, World, until};
 use crate::peer::delivery::Recipient;
-use crate::{Config, KeepAlive, TtlStatus};
+use crate::{Config, Consistency, KeepAlive, ReadError, TtlStatus};
 
 /// Returns a node that no agent runs on.
 pub(crate) fn external_node(name: &str) -> NodeDef {
@@ -113,7 +113,6 @@ async fn a_starting_edge_follows_the_catalog_and_registers_while_many_keys_arriv
     register(server, "db").await;
     let lookups = || edge.cluster.lookup_snapshot();
     until("the catalog is current", || lookups().healthy("db", None).count() == 1).await;
-    // Watches and templates wait for the sync, so that none of them sees a state without keys.
     assert!(!edge.has("large/0") && !edge.cluster.cluster_status().synced);
 
     drop(taken);
@@ -222,6 +221,32 @@ async fn an_edge_leaves_a_server_that_falls_silent_while_it_sends_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_starting_edge_serves_its_catalog_as_a_view_whose_keys_are_pending() {
+    let world = World::new();
+    let server = world.servers(1).await.remove(0);
+    put_large_keys(&server, 8).await;
+    let snapshots = &memory::budget().edge_snapshots;
+    let taken = snapshots.acquire(u64::MAX).await;
+    let edge = Agent::start(world.edge("e1", &[server.addr()])).await;
+    until("the catalog arrives", || edge.cluster.awaits_keys()).await;
+    let _watch = watch_prefix(&edge, "large/");
+    assert_eq!(edge.cluster.wait_for_keys().await, Err(ReadError::NotSynced));
+
+    // The frontends forward requests about keys, leases and sessions because it is a view.
+    let state = edge.cluster.synced().await.unwrap();
+    assert!(state.view().is_some() && state.holds_catalog());
+    // The subscription has not fetched the keys a second time.
+    let range = KeyRange::prefix(&Bytes::from_static(b"large/"));
+    assert!(matches!(state.holds_range(&range), Err(NotHeld::Pending(_))));
+    assert_eq!(edge.cluster.read_keys(Consistency::Local).await.err(), Some(ReadError::NotSynced));
+
+    drop(taken);
+    edge.synced().await;
+    assert_eq!(edge.cluster.wait_for_keys().await, Ok(()));
+    assert!(!edge.cluster.awaits_keys() && edge.has("large/0"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_edge_stays_with_a_relay_that_lacks_the_keys() {
     let world = World::new();
     let server = world.servers(1).await.remove(0);
@@ -273,7 +298,7 @@ async fn an_edge_reads_its_own_node_as_the_leader_has_it_however_little_it_holds
         let written = server.cluster.snapshot().applied();
         assert!(edge.cluster.read_own_node().await.unwrap().applied() >= written, "{extent:?}");
         server.stop().await;
-        assert_eq!(edge.cluster.read_own_node().await.err(), Some(crate::ReadError::NoLeader));
+        assert_eq!(edge.cluster.read_own_node().await.err(), Some(ReadError::NoLeader));
         edge.stop().await;
     }
 }
