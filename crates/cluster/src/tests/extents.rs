@@ -140,37 +140,45 @@ async fn a_starting_edge_gets_few_keys_with_the_catalog() {
     assert!(lists(&edge, "db") && edge.has("large/0") && edge.cluster.cluster_status().synced);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_switch_of_the_source_brings_the_catalog_first_only_until_the_keys_have_arrived() {
-    for has_keys in [false, true] {
-        let (world, network) = World::with_test_network();
-        let servers = world.servers(3).await;
-        let leader = servers.iter().find(|it| it.leads()).unwrap();
-        let source = servers.iter().find(|it| !it.leads()).unwrap();
-        put_large_keys(leader, 8).await;
-        until("the source has the keys", || source.has("large/7")).await;
-        let snapshots = &memory::budget().edge_snapshots;
-        let mut taken = Some(snapshots.acquire(u64::MAX).await);
-        let edge = Agent::start(world.edge("e1", &[source.addr()])).await;
-        until("the catalog arrives", || edge.cluster.knows_own_node()).await;
-        if has_keys {
-            drop(taken.take());
-            edge.synced().await;
-        }
-        assert_eq!(edge.cluster.cluster_status().upstream, Some(source.addr()));
-
-        for other in servers.iter().filter(|it| it.name() != source.name()) {
-            network.cut_both_ways(source.name(), other.name());
-        }
-        register(leader, "db").await;
-        until("the edge follows the catalog at another source", || {
-            assert_eq!(edge.has("large/0"), has_keys);
-            lists(&edge, "db")
-        })
-        .await;
-        drop(taken);
-        until("the keys arrive", || edge.has("large/0")).await;
+/// Cuts the source of an edge off from the leader, before or after the edge has got its keys.
+async fn leave_leaderless_source(has_keys: bool) {
+    let (world, network) = World::with_test_network();
+    let servers = world.servers(3).await;
+    let leader = servers.iter().find(|it| it.leads()).unwrap();
+    let source = servers.iter().find(|it| !it.leads()).unwrap();
+    put_large_keys(leader, 8).await;
+    until("the source has the keys", || source.has("large/7")).await;
+    let snapshots = &memory::budget().edge_snapshots;
+    let mut taken = Some(snapshots.acquire(u64::MAX).await);
+    let edge = Agent::start(world.edge("e1", &[source.addr()])).await;
+    until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+    if has_keys {
+        drop(taken.take());
+        edge.synced().await;
     }
+    assert_eq!(edge.cluster.cluster_status().upstream, Some(source.addr()));
+
+    for other in servers.iter().filter(|it| it.name() != source.name()) {
+        network.cut_both_ways(source.name(), other.name());
+    }
+    register(leader, "db").await;
+    until("the edge follows the catalog at another source", || {
+        assert_eq!(edge.has("large/0"), has_keys);
+        lists(&edge, "db")
+    })
+    .await;
+    drop(taken);
+    until("the keys arrive", || edge.has("large/0")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_switch_of_the_source_during_the_key_transfer_keeps_the_catalog_current() {
+    leave_leaderless_source(false).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_switch_of_the_source_after_the_key_transfer_keeps_the_keys() {
+    leave_leaderless_source(true).await;
 }
 
 #[tokio::test(start_paused = true)]
