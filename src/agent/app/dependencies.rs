@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use tokio::time::{sleep, timeout};
 
 use remora_cluster::Cluster;
-use remora_config::Dependency;
+use remora_config::{AppSpec, Dependency};
 use remora_lifecycle::{Gate, Level, Subject, TaskContext};
 use remora_model::Folded;
 use remora_state::Topic;
@@ -27,18 +27,21 @@ pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits until the agent is ready, and all dependencies are available. An error names the missing
 /// one.
-pub(super) async fn wait(
-    core: &TaskContext,
-    cluster: &Cluster,
-    dependencies: &[Dependency],
-    within: Duration,
-) -> Result<()> {
+pub(super) async fn wait(core: &TaskContext, cluster: &Cluster, spec: &AppSpec) -> Result<()> {
+    // Templates that read keys keep `Gate::Rendered` closed, and the app's requests are forwarded.
+    let needs_keys = !spec.env.is_empty() || spec.before.iter().any(|step| step.lock.is_some());
+    let is_waived = |gate: Gate| gate == Gate::Synced && !needs_keys && cluster.awaits_keys();
+    let within = spec.wait_timeout;
     let mut waiting = None;
     let all = async {
         for gate in Gate::ALL {
-            core.readiness_gates.wait(gate).await;
+            // No event announces that a starting edge has its catalog.
+            while !is_waived(gate)
+                && timeout(RETRY_DELAY, core.readiness_gates.wait(gate)).await.is_err()
+            {
+            }
         }
-        for dependency in dependencies {
+        for dependency in &spec.wait_for {
             waiting = Some(dependency);
             wait_until_available(dependency, cluster).await;
         }
@@ -46,8 +49,9 @@ pub(super) async fn wait(
     if timeout(within, all).await.is_ok() {
         return Ok(());
     }
-    let missing = match (core.readiness_gates.closed().first(), waiting) {
-        (Some(gate), _) => format!("{}{}", describe(*gate), reason(core, *gate)),
+    let closed = core.readiness_gates.closed().into_iter().find(|gate| !is_waived(*gate));
+    let missing = match (closed, waiting) {
+        (Some(gate), _) => format!("{}{}", describe(gate), reason(core, gate)),
         (None, Some(Dependency::Service(service))) => {
             match cluster.snapshot().require_service(service) {
                 Ok(()) => format!("service {service} has no healthy instance"),

@@ -188,7 +188,7 @@ async fn wait_until_ready(
     source: &mut InputSource,
     keys: &mut Watch,
 ) -> Result<()> {
-    let ready = dependencies::wait(core, &source.cluster, &spec.wait_for, spec.wait_timeout);
+    let ready = dependencies::wait(core, &source.cluster, spec);
     let failed = async {
         core.readiness_gates.wait(Gate::Registered).await;
         source.until_failure().await
