@@ -11,7 +11,7 @@ use remora_text::printable;
 use super::connection::ApiArgs;
 use super::{CliError, Exit, Result};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Calls `attempt` until it succeeds, and returns the client that it used. Prints each new reason
 /// for waiting. Returns the last error after the timeout, or as soon as waiting cannot help.

@@ -73,12 +73,31 @@ fn a_command_waits_for_a_pending_change_through_a_short_outage() {
     server.pause();
     thread::scope(|scope| {
         scope.spawn(|| run_ok(&edge, "remora register --name web --port 80"));
-        wait_until("the change is pending", || {
-            edge.client().get("/status").unwrap().text().contains("pending")
-        });
+        wait_until("the change is pending", || has_pending_changes(&edge));
         server.resume();
     });
     assert_eq!(server.client().get("/v1/catalog/service/web").unwrap().json()[0]["Node"], "edge");
+}
+
+#[test]
+fn a_command_waits_for_a_pending_change_without_the_right_to_read_the_agent() {
+    let server = Agent::start(AgentSpec::server("server").with("acl: { enabled: true }"));
+    let bootstrap = server.client().put("/v1/acl/bootstrap", "").unwrap().json();
+    let manager = server.client().with_token(bootstrap["SecretID"].as_str().unwrap());
+    let token = create_token(&manager, "web");
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    let command = format!("CONSUL_HTTP_TOKEN={token} remora register --name web --port 80");
+    server.pause();
+    thread::scope(|scope| {
+        scope.spawn(|| run_ok(&edge, &command));
+        wait_until("the change is pending", || has_pending_changes(&edge));
+        server.resume();
+    });
+    assert_eq!(manager.get("/v1/catalog/service/web").unwrap().json()[0]["Node"], "edge");
+}
+
+fn has_pending_changes(agent: &Agent) -> bool {
+    agent.client().get("/status").unwrap().json()["changes_pending"] == true
 }
 
 /// Starts an edge with a data directory, and waits until it has stored its catalog.

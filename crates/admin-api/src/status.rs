@@ -82,6 +82,9 @@ pub struct AgentStatus {
     pub gates: BTreeMap<String, bool>,
     /// True while a file is yet to be rendered, or its reload is yet to finish.
     pub files_pending: bool,
+    /// True while the cluster lacks changes that this agent has accepted. Every caller sees it, so
+    /// that one who may only register can wait for its change.
+    pub changes_pending: bool,
     /// None if the caller may not read this agent, as are the upstreams and the board.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Vec<ListenerInfo>>,

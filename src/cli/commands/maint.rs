@@ -6,7 +6,6 @@ use serde::Serialize;
 
 use remora_admin_api::AgentStatus;
 use remora_client::{Check, Client, Consistency, Visibility, is_maintenance};
-use remora_lifecycle::subject::PENDING;
 use remora_model::CheckDef;
 use remora_text::printable;
 
@@ -46,7 +45,7 @@ struct MaintenanceEntry {
 
 pub(super) async fn run(args: &Args) -> Result {
     let api = args.common.api.open()?;
-    let AgentStatus { node, members, board, .. } = api.status().await?.value;
+    let AgentStatus { node, members, changes_pending, .. } = api.status().await?.value;
     let reads_node = members.iter().any(|member| member.name == node);
     let is_switch = args.enable || args.disable;
     let state = if args.enable { "enabled" } else { "disabled" };
@@ -74,7 +73,7 @@ pub(super) async fn run(args: &Args) -> Result {
     if let Some(id) = args.service.as_ref().filter(|_| !is_switch) {
         check_exists(&api, id).await?;
     }
-    if !is_switch && board.iter().flatten().any(|entry| entry.subject == PENDING) {
+    if !is_switch && changes_pending {
         note!("this list may lack a drain or maintenance; `remora status` lists what is pending");
     }
     let is_node_maintained = maintained.iter().any(|entry| entry.service_id.is_empty());
