@@ -67,6 +67,17 @@ fn no_command_reports_a_pending_change_as_done() {
 }
 
 #[test]
+fn a_reload_during_an_outage_is_pending_only_if_it_changes_the_catalog() {
+    let mut server = Agent::start(AgentSpec::server("server"));
+    let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));
+    server.kill();
+    run_ok(&edge, "remora reload");
+    run_ok(&edge, "echo 'services: [{ name: web, port: 80 }]' >> remora.yaml");
+    let (code, error) = fails(&edge, "remora reload > /dev/null");
+    assert!(code == Some(3) && error.contains("pending"), "{code:?} {error}");
+}
+
+#[test]
 fn a_command_waits_for_a_pending_change_through_a_short_outage() {
     let server = Agent::start(AgentSpec::server("server"));
     let edge = Agent::start(AgentSpec::edge("edge", vec![server.spec.loopback.peer()]));

@@ -5,7 +5,7 @@ use axum::response::Response;
 use remora_access::{Caller, RequiredPermission, Resource, Visibility};
 use remora_admin_api::{AgentStatus, BoardEntry, LinkStatus, ListenerInfo, Member};
 use remora_cluster::{ClusterStatus, Liveness, RaftRole};
-use remora_lifecycle::{Detail, Gate, Level};
+use remora_lifecycle::{Detail, Gate, Level, subject};
 use remora_model::{Folded, Role};
 
 use super::cluster::Result;
@@ -97,11 +97,7 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         allowed_services: state.member_services(status.id).cloned(),
         gates: Gate::ALL.map(|gate| (gate.name().to_owned(), gates.is_open(gate))).into(),
         files_pending: may_read_agent && parts.frontends.has_pending_files(),
-        changes_pending: parts
-            .context
-            .status_board
-            .get(remora_lifecycle::subject::PENDING)
-            .is_some(),
+        changes_pending: parts.context.status_board.get(subject::PENDING).is_some(),
         listeners: may_read_agent.then(|| listeners(parts, &status)),
         upstreams: may_read_agent.then_some(upstreams),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),

@@ -104,8 +104,8 @@ impl Client {
         Delivery::of(&self.send(Method::PUT, &path, Vec::new()).await?)
     }
 
-    pub async fn reload(&self) -> Result {
-        self.put("/v1/agent/reload").await
+    pub async fn reload(&self) -> Result<Delivery> {
+        Delivery::of(&self.send(Method::PUT, "/v1/agent/reload", Vec::new()).await?)
     }
 
     pub async fn leave(&self) -> Result {

@@ -37,7 +37,7 @@ use crate::placement::{Location, Placement, audit_keys, key_ranges, locate, plac
 use crate::prepared_query;
 use crate::request::forward::ForwardedRequest;
 use crate::request::{ConsulRequest, Destination, HttpResult, auth, failed_read, moved};
-use crate::routes::{self, AclPath, Endpoint, Found, Route};
+use crate::routes::{self, AclPath, AgentEndpoint, Endpoint, Found, Route};
 use crate::service_mesh;
 use crate::session;
 use crate::snapshot;
@@ -165,7 +165,8 @@ async fn enter(
         response::add_cache_miss(response.headers_mut());
     }
     if method == Method::PUT
-        && route.endpoint.concerns_own_node()
+        && (route.endpoint.concerns_own_node()
+            || route.endpoint == Endpoint::Agent(AgentEndpoint::Reload))
         && frontend.registration.has_pending_changes()
     {
         response::add_pending(response.headers_mut());

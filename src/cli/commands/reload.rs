@@ -1,13 +1,14 @@
 //! `remora reload`: makes the agent reload its config file.
 
 use remora_client::Definitions;
-use remora_lifecycle::subject::{CONFIG, PENDING};
+use remora_lifecycle::subject::CONFIG;
 use remora_text::printable;
 use remora_text::units::count;
 
 use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
-use crate::cli::{Result, local_catalog};
+use crate::cli::pending::is_delivered;
+use crate::cli::{CliError, Result, local_catalog};
 
 #[derive(clap::Args)]
 pub(in crate::cli) struct Args {
@@ -26,21 +27,22 @@ pub(super) async fn run(args: &Args) -> Result {
     }
     let api = args.api.open()?;
     let before = local_catalog::instances(&api).await;
-    api.reload().await?;
+    let is_done = is_delivered(&api, api.reload().await?).await;
     let status = api.status().await?;
     let mut report = "reloaded".to_owned();
-    if let Some((before, after)) = before.zip(local_catalog::instances(&api).await) {
+    if is_done && let Some((before, after)) = before.zip(local_catalog::instances(&api).await) {
         report = format!("{report}: {}", describe_changes(&before, &after));
     }
     // The agent's problems include the config keys that need a restart.
     if let Some(entry) = status.board.iter().flatten().find(|entry| entry.subject == CONFIG) {
         report = format!("{report}, except for {}", printable(&entry.text));
     }
-    // The config is applied all the same, so a unit's `ExecReload` must not fail.
-    if status.board.iter().flatten().any(|entry| entry.subject == PENDING) {
-        report += "; changes are pending until the cluster is available";
+    output::print(&report)?;
+    if is_done {
+        Ok(())
+    } else {
+        Err(CliError::pending("a change of this agent's services or checks"))
     }
-    output::print(&report)
 }
 
 fn describe_changes(before: &Definitions, after: &Definitions) -> String {
