@@ -72,7 +72,9 @@ pub struct UpstreamTotal {
     pub service: String,
     pub listen: String,
     pub active: u32,
-    /// Requests and connections of the last minute that got no instance.
+    /// Requests and connections of the last minute. None from agents before 0.5.0.
+    pub recent_requests: Option<u64>,
+    /// Those of them that got no instance.
     pub recent_unserved: u64,
     #[serde(flatten)]
     pub recent: Recent,

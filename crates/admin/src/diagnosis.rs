@@ -23,6 +23,7 @@ use remora_text::units::count;
 pub use cluster::Quorum;
 pub use facts::{Catalog, FailingInstance, Failure, Service};
 pub use reports::find_own;
+pub(crate) use upstreams::is_mostly_failing;
 
 /// Maximum number of names in one sentence. The rest are only counted.
 const MAX_NAMES: usize = 3;

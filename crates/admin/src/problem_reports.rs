@@ -71,7 +71,9 @@ async fn report(parts: Arc<AdminParts>) {
         sleep(INTERVAL).await;
         let board = Some(status::status_board(&parts, |_| false));
         let upstreams = Some(parts.frontends.upstreams());
-        let problems = diagnosis::find_own(AgentStatus { upstreams, board, ..Default::default() });
+        let upstream_totals = Some(parts.frontends.upstream_totals());
+        let status = AgentStatus { upstreams, upstream_totals, board, ..Default::default() };
+        let problems = diagnosis::find_own(status);
         report = encode(problems).unwrap_or(idle.to_vec());
     }
 }

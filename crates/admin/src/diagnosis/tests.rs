@@ -204,10 +204,23 @@ fn ejections_files_certificates_and_the_quota_are_reported() {
 
 #[test]
 fn an_upstream_is_a_problem_if_most_of_its_requests_fail() {
-    for (rate, errors, expected) in [(0.5, 30, 1), (100.0, 30, 0), (0.0, 1, 0)] {
-        let row = json!({ "service": "web", "state": "ok", "rate": rate, "recent_errors": errors });
-        let report = run(&status(&[], json!({ "upstreams": [row] })), &Catalog::default());
-        assert_eq!(outline(&report).len(), expected, "{rate}/s, {errors} errors");
+    for (case, state, requests, errors, unserved, expected) in [
+        ("all clients give up", "ok", Some(8), 8, 0, 1),
+        ("half of them do", "ok", Some(10), 5, 0, 1),
+        ("fewer do", "ok", Some(11), 5, 0, 0),
+        ("one impatient client", "ok", Some(1), 1, 0, 0),
+        ("no calls", "ok", Some(0), 0, 0, 0),
+        ("an instance has returned", "ok", Some(31), 30, 30, 0),
+        ("the last instance has left", "none", Some(8), 8, 0, 0),
+        ("an older agent", "ok", None, 30, 0, 1),
+        ("an older agent with few errors", "ok", None, 29, 0, 0),
+    ] {
+        // An instance's errors may all have been retried.
+        let row = json!({ "service": "web", "state": state, "recent_errors": 100 });
+        let total = json!({ "service": "web", "rate": 1.0, "recent_requests": requests,
+                            "recent_errors": errors, "recent_unserved": unserved });
+        let agent = status(&[], json!({ "upstreams": [row], "upstream_totals": [total] }));
+        assert_eq!(outline(&run(&agent, &Catalog::default())).len(), expected, "{case}");
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) fn find(
     }
     for (label, instances) in upstreams {
         problems.extend(with_ejections(label, &instances, nodes));
-        problems.extend(with_failing_requests(label, &instances));
+        problems.extend(with_failing_requests(status, label, &instances));
     }
     problems
 }
@@ -85,14 +85,30 @@ pub(super) fn attribute_to_service(
     None
 }
 
-/// Returns a problem if at least half of the requests to the instances in rotation fail. Nothing
-/// else shows that, because the last instance is never ejected.
-fn with_failing_requests(label: &str, rows: &[&UpstreamInstance]) -> Option<Problem> {
-    let in_rotation = || rows.iter().filter(|row| row.is_usable());
-    let errors: u64 = in_rotation().map(|row| row.recent.recent_errors).sum();
-    let requests: f64 = in_rotation().map(|row| row.recent.rate * 60.0).sum();
+/// Returns whether at least half of the calls have failed. The traffic view uses the same verdict.
+pub(crate) fn is_mostly_failing(errors: u64, requests: u64) -> bool {
+    errors > 0 && errors >= requests.div_ceil(2)
+}
+
+/// Returns a problem if most calls fail for their clients. The counts of the instances cannot show
+/// that: they lack the calls that clients gave up on, and include attempts that were retried.
+fn with_failing_requests(
+    status: &AgentStatus,
+    label: &str,
+    rows: &[&UpstreamInstance],
+) -> Option<Problem> {
+    // The lack of an instance is a problem of its own, which ends as soon as one returns.
+    if !rows.iter().any(|row| row.is_usable()) {
+        return None;
+    }
+    let (mut errors, mut requests) = (0, 0);
+    for total in status.upstream_totals.iter().flatten().filter(|total| total.service == label) {
+        let calls = total.recent_requests.unwrap_or((total.recent.rate * 60.0) as u64);
+        errors += total.recent.recent_errors.saturating_sub(total.recent_unserved);
+        requests += calls.saturating_sub(total.recent_unserved);
+    }
     let summary = format!("most requests fail: {errors} errors in the last minute");
-    (errors >= MIN_ERRORS && errors as f64 >= requests / 2.0).then(|| Problem {
+    (errors >= MIN_ERRORS && is_mostly_failing(errors, requests)).then(|| Problem {
         command: remora_command(&["upstreams"], label),
         ..Problem::new(Level::Warning, Kind::Upstream, label, summary)
     })

@@ -12,12 +12,12 @@ use remora_model::{Index, Member, Source};
 
 use super::audience::{Audience, limit_rows};
 use super::scheduler::Results;
+use crate::diagnosis::is_mostly_failing;
 
 /// A node with more services is named itself, because their list would identify it no better.
 const MAX_NAMED_SERVICES: usize = 3;
-/// The shares of failed calls from which a row is marked.
+/// The share of failed calls from which a row is marked.
 const WARNING_RATIO: f64 = 0.01;
-const CRITICAL_RATIO: f64 = 0.5;
 /// Far above what an agent can carry. It keeps sums finite, whatever an agent reports.
 const MAX_RATE: f64 = 1e9;
 
@@ -92,7 +92,7 @@ impl Sum {
     /// `is_degraded` marks the row even if few calls fail.
     fn stats(&self, is_degraded: bool) -> CallStats {
         let error_ratio = self.errors as f64 / self.requests.max(self.errors).max(1) as f64;
-        let level = if error_ratio >= CRITICAL_RATIO {
+        let level = if is_mostly_failing(self.errors, self.requests) {
             Level::Critical
         } else if error_ratio >= WARNING_RATIO || is_degraded {
             Level::Warning

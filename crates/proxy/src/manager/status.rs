@@ -54,6 +54,7 @@ pub(crate) fn total(listen: &Listen, upstream: &Upstream) -> UpstreamTotal {
         service: upstream.label.clone(),
         listen: listen.to_string(),
         active: targets.iter().map(|target| target.load.outstanding()).sum(),
+        recent_requests: Some(upstream.meter.recent.counts(upstream.now()).requests),
         recent_unserved: summary.unserved,
         recent: recent(summary),
     }

@@ -128,6 +128,8 @@ async fn the_traffic_view_has_what_the_clients_saw() {
         eventually(&what, async || (row().counts.requests, row().counts.errors) == expected).await;
         assert!(row().last_error.unwrap().text.contains("gave up"), "{pair:?}");
         assert!(row().connections >= 1, "{pair:?}");
+        let total = scene.harness.proxy.totals().remove(0);
+        assert_eq!((total.recent_requests.unwrap(), total.recent.recent_errors), expected);
     }
 }
 
