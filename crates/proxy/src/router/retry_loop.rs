@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use h2::Reason;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use crate::exchange::http2::Http2Peer;
 use crate::exchange::{Attempt, Exchange, PROMPT_CLOSE, Stop};
 use crate::message::failure::{self, Failure};
 use crate::message::head::{Response, Version};
-use crate::message::{Break, Client, grpc};
+use crate::message::{Break, grpc};
 use crate::policy::{self, Fault, Outcome};
 use crate::transport::connect::ConnectError;
 use crate::upstream::Preference;
@@ -177,14 +177,14 @@ impl Search<'_, '_> {
             if let Some(stream) = pool.take(max_idle_time) {
                 return Ok(Ok((http1(stream), true)));
             }
-            poll_fn(|cx| Poll::Ready(check_client(self.exchange.client, cx))).await?;
+            poll_fn(|cx| Poll::Ready(check_client(self.exchange.client.poll_closed(cx)))).await?;
             // Not cancelled with the request: impatient clients would hide an unreachable host.
             let (mut connecting, mut watch) =
                 (Box::pin(route.connect_http1()), CloseWatch::default());
             let connected = poll_fn(|cx| {
                 let connected = connecting.as_mut().poll(cx);
                 if connected.is_pending() {
-                    let _ = watch.check(self.exchange, cx);
+                    let _ = watch.poll_closed(self.exchange, cx);
                 }
                 connected
             });
@@ -349,8 +349,8 @@ fn is_unproven_http1(instance: &EndpointPeer, target: &EndpointTarget) -> bool {
 }
 
 /// Fails if the client has cancelled its request. A half-close is no cancellation.
-fn check_client(client: &mut dyn Client, cx: &mut Context<'_>) -> Result<(), NoResponse> {
-    match client.poll_closed(cx) {
+fn check_client(closed: Poll<Break>) -> Result<(), NoResponse> {
+    match closed {
         Poll::Ready(Break::Closed) | Poll::Pending => Ok(()),
         Poll::Ready(cause) => Err(NoResponse::ClientGone(cause)),
     }
@@ -364,18 +364,14 @@ struct CloseWatch {
 }
 
 impl CloseWatch {
-    /// Like [`check_client`]. Also counts the request as abandoned if the client leaves after a wait.
-    fn check(
-        &mut self,
-        exchange: &mut Exchange<'_>,
-        cx: &mut Context<'_>,
-    ) -> Result<(), NoResponse> {
+    /// Waits for the client's close, and counts the request as abandoned if that follows a wait.
+    fn poll_closed(&mut self, exchange: &mut Exchange<'_>, cx: &mut Context<'_>) -> Poll<Break> {
         let since = *self.since.get_or_insert_with(Instant::now);
-        let Poll::Ready(cause) = exchange.client.poll_closed(cx) else { return Ok(()) };
+        let cause = ready!(exchange.client.poll_closed(cx));
         if !std::mem::replace(&mut self.has_seen_close, true) && since.elapsed() > PROMPT_CLOSE {
             exchange.count_abandoned();
         }
-        if cause == Break::Closed { Ok(()) } else { Err(NoResponse::ClientGone(cause)) }
+        Poll::Ready(cause)
     }
 }
 
@@ -390,7 +386,7 @@ async fn unless_gone<F: Future>(
         if let Poll::Ready(output) = future.as_mut().poll(cx) {
             return Poll::Ready(Ok(output));
         }
-        watch.check(exchange, cx)?;
+        check_client(watch.poll_closed(exchange, cx))?;
         Poll::Pending
     })
     .await
