@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
+use crate::message::body::Framing;
 use crate::message::head::{Request, Response, ResponseContext, Version};
 use crate::message::repeatable::Repeatable;
 use crate::message::{Break, Client, Frame, Peer, grpc};
@@ -39,6 +40,7 @@ const HALF_CLOSE_DELAY: Duration = Duration::from_secs(1);
 /// means that it has given up.
 pub(crate) const PROMPT_CLOSE: Duration = Duration::from_millis(50);
 /// A client that keeps an instance waiting for this long in total may trigger a timeout there.
+/// A shorter pause of either end is no stall.
 const STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The state of a request that outlasts its attempts.
@@ -82,6 +84,8 @@ pub(crate) struct Attempt {
     upload_state: UploadState,
     download: Transfer,
     phase: Phase,
+    /// The response has declared the length of its body.
+    has_response_length: bool,
     /// The instance has rejected the request, or responded before it was sent completely.
     may_have_unread_body: bool,
     /// Completes when the attempt has to end, or should be retried.
@@ -144,6 +148,7 @@ impl Attempt {
             upload_state: UploadState::Running,
             download: Transfer::default(),
             phase: Phase::Waiting,
+            has_response_length: false,
             may_have_unread_body: false,
             closing: None,
             host_check: None,
@@ -324,6 +329,7 @@ impl<'x> Exchange<'x> {
     ) -> Result<Option<&'static str>, Stop> {
         self.body.release();
         attempt.phase = Phase::Body;
+        attempt.has_response_length = matches!(response.framing, Framing::Length(_));
         attempt.deadline = None;
         attempt.host_check = None;
         attempt.download = Transfer::new(response.has_body);
@@ -439,10 +445,14 @@ impl<'x> Exchange<'x> {
                 if is_unanswered && self.waited(attempt) > PROMPT_CLOSE {
                     self.count_abandoned();
                 }
+                self.count_if_body_stalled(attempt);
                 Ok(())
             }
             Poll::Ready(Break::Closed) | Poll::Pending => Ok(()),
-            Poll::Ready(cause) => Err(Stop::Client(cause)),
+            Poll::Ready(cause) => {
+                self.count_if_body_stalled(attempt);
+                Err(Stop::Client(cause))
+            }
         }
     }
 

@@ -254,7 +254,7 @@ async fn abort(
         Stop::Instance(cause) => (cause.clone(), cause.to_string()),
         Stop::Expired(fault) => (Break::Closed, fault.description().to_owned()),
     };
-    if !exchange.has_client_closed() {
+    if !exchange.has_passed_close() {
         exchange.count_error(&format_args!("the response is incomplete: {reason}"));
     }
     let service = &exchange.upstream.label;

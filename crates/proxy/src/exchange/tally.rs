@@ -3,7 +3,11 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use super::Exchange;
+use tokio::time::Instant;
+
+use super::{Attempt, Exchange, Phase, STALL_TIME};
+use crate::balance::silence::Silence;
+use crate::message::grpc;
 
 /// How far a request has been counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -11,7 +15,8 @@ pub(super) enum Tally {
     #[default]
     Uncounted,
     Responded,
-    Failed,
+    /// It has failed, or its client has withdrawn it. Nothing that follows counts.
+    Final,
 }
 
 impl Exchange<'_> {
@@ -29,10 +34,10 @@ impl Exchange<'_> {
 
     pub(crate) fn count_error(&mut self, why: &dyn Display) {
         let (calls, now) = (&self.upstream.meter.recent, self.upstream.now());
-        match std::mem::replace(&mut self.tally, Tally::Failed) {
+        match std::mem::replace(&mut self.tally, Tally::Final) {
             Tally::Uncounted => calls.untimed(now),
             Tally::Responded => {}
-            Tally::Failed => return,
+            Tally::Final => return,
         }
         calls.failed(now, why);
     }
@@ -41,6 +46,49 @@ impl Exchange<'_> {
     pub(crate) fn count_abandoned(&mut self) {
         self.count_error(&GaveUp(self.progressed.elapsed()));
     }
+
+    /// Counts a request whose client has left an attempt without a response. That is an error only
+    /// if a response was due. `arrived`: when the proxy got the request.
+    pub(crate) fn count_cancelled(&mut self, attempt: &Attempt, arrived: Instant) {
+        if self.is_response_due(attempt, arrived) {
+            self.count_abandoned();
+        } else if self.tally == Tally::Uncounted {
+            self.tally = Tally::Final;
+            self.upstream.meter.recent.untimed(self.upstream.now());
+        }
+    }
+
+    fn is_response_due(&self, attempt: &Attempt, arrived: Instant) -> bool {
+        // A watch may get its headers only with its first event. A client that expects an answer
+        // says so with a deadline.
+        if self.request.client.is_grpc {
+            return grpc::is_past_deadline(&self.request.head, arrived.elapsed())
+                || has_stopped_answering(&attempt.picked.target.load.silence, attempt.picked.at);
+        }
+        self.body.is_read || attempt.upload.waits_for_receiver || self.awaits_continue(attempt)
+    }
+
+    /// Counts the request as failed if its client has left while the instance stalled within a body
+    /// of known length. Any other body may be an idle stream.
+    pub(super) fn count_if_body_stalled(&mut self, attempt: &Attempt) {
+        let waits_for_instance = attempt.phase == Phase::Body
+            && attempt.has_response_length
+            && attempt.download.waits_for_sender
+            && !attempt.download.has_progressed;
+        let waited = self.progressed.elapsed();
+        if waits_for_instance && waited >= STALL_TIME {
+            self.count_error(&format_args!(
+                "the client gave up after {waited:.1?} without the rest of the response"
+            ));
+        }
+    }
+}
+
+/// Decides for a call that does not show whether an answer was due. The instance's other calls do:
+/// it is suspect, or it used to answer, and had left several in a row unanswered when this one was
+/// `sent`. A single one proves nothing, because some clients only write or watch.
+pub(super) fn has_stopped_answering(silence: &Silence, sent: Duration) -> bool {
+    silence.is_suspect() || silence.has_ever_answered() && silence.is_queued(sent)
 }
 
 /// The error of a call whose client has left after waiting this long.

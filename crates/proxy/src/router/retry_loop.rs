@@ -75,6 +75,7 @@ impl Search<'_, '_> {
     async fn run(&mut self) -> Result<(Box<Attempt>, Response), NoResponse> {
         let mut same_instance = None;
         let mut is_first = true;
+        let arrived = self.exchange.progressed;
         loop {
             let picked = match same_instance.take() {
                 Some(picked) => picked,
@@ -101,8 +102,11 @@ impl Search<'_, '_> {
                         Ok(None) => {}
                         Err(error) => {
                             let upstream = self.exchange.upstream;
-                            if matches!(error, NoResponse::ClientGone(_)) && upstream.is_limited() {
-                                attempt.await_instance(upstream.config.timeouts.response);
+                            if matches!(error, NoResponse::ClientGone(_)) {
+                                self.exchange.count_cancelled(&attempt, arrived);
+                                if upstream.is_limited() {
+                                    attempt.await_instance(upstream.config.timeouts.response);
+                                }
                             }
                             return Err(error);
                         }

@@ -1,5 +1,7 @@
 //! The totals of an upstream: clients that got no instance, and instances that have left.
 
+use h2::Reason;
+
 use super::peers::*;
 use super::scene::*;
 use super::*;
@@ -131,6 +133,63 @@ async fn the_traffic_view_has_what_the_clients_saw() {
         let total = scene.harness.proxy.totals().remove(0);
         assert_eq!((total.recent_requests.unwrap(), total.recent.recent_errors), expected);
     }
+}
+
+/// Returns the requests and the errors of the only upstream, once no instance has a request.
+async fn final_counts(harness: &Harness) -> (u64, u64) {
+    harness.wait_until_inactive().await;
+    let counts = harness.proxy.calls(&|_| false).remove(0).counts;
+    (counts.requests, counts.errors)
+}
+
+#[tokio::test]
+async fn a_cancelled_upload_is_no_error() {
+    for pair in PAIRS {
+        let mut scene = Scene::new(http_config(), pair, ALONE).await;
+        let (mut client, mut call) = scene.begin("POST /").await;
+        client.link.pass("half", &mut call.link).await;
+        client.link.reset(Reason::CANCEL);
+        assert_eq!(final_counts(&scene.harness).await, (1, 0), "{pair:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_grpc_call_has_failed_only_at_its_deadline() {
+    for (field, errors) in [("", 0), ("\ngrpc-timeout: 1H", 0), ("\ngrpc-timeout: 1S", 1)] {
+        let mut scene = Scene::new(http_config(), (Http2, Http2), ALONE).await;
+        let (client, _call) = scene.send(&format!("{GRPC_CALL}{field}")).await;
+        skip(Duration::from_secs(1)).await;
+        client.link.reset(Reason::CANCEL);
+        assert_eq!(final_counts(&scene.harness).await, (1, errors), "{field}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_leaves_a_stalled_body_has_failed_only_if_its_length_is_known() {
+    for wire in WIRES {
+        for (head, errors) in [("200\ncontent-length: 8", 1), ("200", 0)] {
+            let mut scene = Scene::new(http_config(), (wire, Http2), ALONE).await;
+            let (mut client, mut call) = scene.send("GET /").await;
+            call.begin(head).await;
+            assert_eq!(client.response().await.line, "200");
+            skip(Duration::from_secs(2)).await;
+            client.link.reset(Reason::CANCEL);
+            assert_eq!(final_counts(&scene.harness).await, (1, errors), "{wire:?}: {head}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_broken_body_is_an_error_after_a_half_close_too() {
+    let mut scene = Scene::new(http_config(), (Http1, Http1), ALONE).await;
+    let (mut client, mut call) = scene.send("GET /").await;
+    call.begin("200").await;
+    assert_eq!(client.response().await.line, "200");
+    let Link::Http1 { stream, .. } = &mut client.link else { panic!("an HTTP/1 client") };
+    stream.shutdown().await.unwrap();
+    call.link.pass("half", &mut client.link).await;
+    call.link.reset(Reason::CANCEL);
+    assert_eq!(final_counts(&scene.harness).await, (1, 1));
 }
 
 #[tokio::test]
