@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::tally::GaveUp;
+use super::tally::{GaveUp, has_stopped_answering};
 use crate::policy::Outcome;
 use crate::upstream::Upstream;
 use crate::upstream::endpoint::EndpointTarget;
@@ -108,17 +108,15 @@ impl<'t> Turns<'t> {
         self.count_if_answer_was_due();
     }
 
-    /// Ends a connection that does not show whether an answer was due. The instance's other calls do:
-    /// it is suspect, or it has answered before, and nobody since this call began. One that answers
-    /// others meanwhile may also have clients that only write.
+    /// Ends a connection that does not show whether an answer was due.
     pub(super) fn count_if_answer_was_due(&mut self) {
         let silence = &self.target.load.silence;
-        let has_fallen_silent = || {
-            let now = self.upstream.now();
-            let waited = now.saturating_sub(self.client_spoke_at);
-            silence.has_ever_answered() && !silence.has_answered_within(waited, now)
+        let has_failed = if self.has_instance_spoken {
+            silence.is_suspect()
+        } else {
+            has_stopped_answering(silence, self.client_spoke_at)
         };
-        if silence.is_suspect() || !self.has_instance_spoken && has_fallen_silent() {
+        if has_failed {
             self.count_if_given_up();
         }
         self.client = ClientState::Closed;

@@ -260,24 +260,28 @@ async fn a_client_that_only_writes_and_ends_with_a_reset_is_no_error() {
 }
 
 #[tokio::test]
-async fn a_tcp_call_has_failed_if_an_instance_that_answers_others_only_follows_its_close() {
-    let app = App::tcp("one", |mut stream| async move {
-        if stream.read_u8().await.unwrap() == b'y' {
-            stream.write_u8(b'!').await.unwrap();
-        }
-        let _ = stream.read_to_end(&mut Vec::new()).await;
-    })
-    .await;
-    let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
-    for is_answered in *b"yn" {
-        let mut client = TcpStream::connect(harness.addr).await.unwrap();
-        client.write_u8(is_answered).await.unwrap();
-        let answer = timeout(Duration::from_secs(2), client.read_u8()).await;
-        assert_eq!(answer.is_ok(), is_answered == b'y');
-    }
-    let counts = || harness.proxy.calls(&|_| false).remove(0).counts;
-    eventually("one of two has failed", async || (counts().requests, counts().errors) == (2, 1))
+async fn an_instance_that_only_follows_closes_fails_calls_once_it_has_stopped_answering() {
+    // The instance answers `y`. One that answers in between has clients that only write.
+    for (calls, errors) in [("ynnn", 1), ("ynynyn", 0), ("nnn", 0)] {
+        let app = App::tcp("one", |mut stream| async move {
+            if stream.read_u8().await.unwrap() == b'y' {
+                stream.write_u8(b'!').await.unwrap();
+            }
+            let _ = stream.read_to_end(&mut Vec::new()).await;
+        })
         .await;
+        let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+        for call in calls.bytes() {
+            let mut client = TcpStream::connect(harness.addr).await.unwrap();
+            client.write_u8(call).await.unwrap();
+            if call == b'y' {
+                soon(client.read_u8()).await.unwrap();
+            } else {
+                assert!(timeout(Duration::from_secs(1), client.read_u8()).await.is_err());
+            }
+        }
+        assert_eq!(final_counts(&harness).await, (calls.len() as u64, errors), "{calls}");
+    }
 }
 
 #[tokio::test]
