@@ -8,7 +8,7 @@ mod tally;
 mod timers;
 pub(crate) mod transfer;
 pub(crate) mod tunnel;
-mod turns;
+pub(crate) mod turns;
 
 use std::future::poll_fn;
 use std::sync::Arc;

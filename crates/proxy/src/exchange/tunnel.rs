@@ -30,6 +30,8 @@ pub(crate) struct Tunnel {
     /// The instance has only accepted the connection. A port forwarder does that for a dead app
     /// too, and then closes it.
     is_unproven: bool,
+    /// How long the client had waited, if it has left during the connect.
+    pub client_left_after: Option<Duration>,
 }
 
 /// One direction of a tunnel.
@@ -47,7 +49,7 @@ struct Direction {
 impl Tunnel {
     /// Creates a tunnel to an instance that has agreed to it with a response.
     pub(crate) fn new(upstream: Arc<Upstream>, picked: PickedInstance, instance: Socket) -> Tunnel {
-        Tunnel { upstream, picked, instance, is_unproven: false }
+        Tunnel { upstream, picked, instance, is_unproven: false, client_left_after: None }
     }
 
     /// Creates a tunnel over a new connection, on which the instance has not sent anything yet.
@@ -56,12 +58,13 @@ impl Tunnel {
         picked: PickedInstance,
         instance: Socket,
     ) -> Tunnel {
-        Tunnel { upstream, picked, instance, is_unproven: true }
+        Tunnel { upstream, picked, instance, is_unproven: true, client_left_after: None }
     }
 
     /// Runs until both ends have closed, one has failed, or the proxy has to close the tunnel.
     pub(crate) async fn run(self, mut client: Socket) {
-        let Tunnel { upstream, mut picked, mut instance, mut is_unproven } = self;
+        let Tunnel { upstream, mut picked, mut instance, mut is_unproven, client_left_after } =
+            self;
         let timeouts = &upstream.config.timeouts;
         let begun = Instant::now();
         let mut up = Direction::default();
@@ -72,6 +75,9 @@ impl Tunnel {
         // After an upgrade, the instance's calls are its HTTP requests.
         let opened = upstream.now();
         let mut turns = is_unproven.then(|| Turns::new(&upstream, &picked.target, opened));
+        if let (Some(turns), Some(waited)) = (&mut turns, client_left_after) {
+            turns.client_left_early(waited);
+        }
         // By when the instance must follow the close of a client that it has not answered.
         let mut close_deadline = None;
         // Polled only when it wakes the task, instead of for each piece of data.

@@ -4,11 +4,16 @@
 //! as its answer. That is wrong for a protocol without answers, such as syslog. But then no instance
 //! answers, and silence counts only by comparison.
 
+use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
+
+use super::PROMPT_CLOSE;
 use super::tally::{GaveUp, has_stopped_answering};
 use crate::policy::Outcome;
+use crate::transport::socket::Socket;
 use crate::upstream::Upstream;
 use crate::upstream::endpoint::EndpointTarget;
 
@@ -17,6 +22,23 @@ const PROMPT_GREETING: Duration = Duration::from_secs(1);
 /// A client that closes sooner after its last bytes has sent a goodbye, or half-closes. That is
 /// longer than for HTTP, where the proxy knows that a response is due.
 const GOODBYE_TIME: Duration = Duration::from_millis(250);
+/// A client that has sent this many bytes before it has an instance is not watched any further.
+const MAX_EARLY_BYTES: usize = 16 * 1024;
+
+/// Watches a client whose instance is not connected yet. Returns how long it has waited before it
+/// left, or none if its close only ends its message. What it has sent stays in its input.
+pub(crate) async fn wait_for_early_close(client: &mut Socket) -> Option<Duration> {
+    let arrived = Instant::now();
+    // Most connects end sooner, and so do probes of the port.
+    sleep(GOODBYE_TIME).await;
+    while client.input.len() < MAX_EARLY_BYTES {
+        let idle_since = Instant::now();
+        if poll_fn(|cx| client.poll_fill(cx)).await.is_err() {
+            return (idle_since.elapsed() > PROMPT_CLOSE).then(|| arrived.elapsed());
+        }
+    }
+    None
+}
 
 /// Times are on the upstream's clock.
 pub(super) struct Turns<'t> {
@@ -30,6 +52,8 @@ pub(super) struct Turns<'t> {
     client_spoke_at: Duration,
     client: ClientState,
     has_instance_spoken: bool,
+    /// The client had left before the instance was connected, so any answer is too late.
+    has_client_left_early: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,11 +75,18 @@ impl<'t> Turns<'t> {
             client_spoke_at: now,
             client,
             has_instance_spoken: false,
+            has_client_left_early: false,
         };
         if upstream.comparison.instances_greet.load(Ordering::Relaxed) {
             turns.begin_call(now);
         }
         turns
+    }
+
+    /// Records that the client has left during the connect, after it had `waited`.
+    pub(super) fn client_left_early(&mut self, waited: Duration) {
+        self.client = ClientState::MayHaveGivenUp(waited);
+        self.has_client_left_early = true;
     }
 
     fn begin_call(&mut self, now: Duration) {
@@ -81,7 +112,7 @@ impl<'t> Turns<'t> {
         if let ClientState::MayHaveGivenUp(waited) = self.client {
             // Bytes that promptly follow the client's close are a goodbye, such as TLS's close_notify.
             // Later ones are an answer that has come too late.
-            if now >= self.client_spoke_at + waited + GOODBYE_TIME {
+            if self.has_client_left_early || now >= self.client_spoke_at + waited + GOODBYE_TIME {
                 self.count_if_given_up();
             }
             self.client = ClientState::Closed;

@@ -1,11 +1,13 @@
 //! Connects clients of a TCP upstream, and those that send `CONNECT`, to an instance.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::retry_state::Attempts;
 use crate::exchange::tunnel::Tunnel;
+use crate::exchange::turns::wait_for_early_close;
 use crate::message::failure::Failure;
 use crate::message::hash_key;
 use crate::message::repeatable::Repeatable;
@@ -17,15 +19,34 @@ use crate::upstream::{Preference, Upstream};
 /// Serves one client. If no instance can be reached, the client gets a reset instead of an orderly
 /// close, which it could take for an empty response.
 pub(crate) async fn serve(upstream: &Arc<Upstream>, client: Stream, addr: &ClientAddr) {
-    let key = hash_key::source(addr.client.ip(), &upstream.via.name);
-    match Box::pin(connect(upstream, addr, key)).await {
-        Ok(tunnel) => tunnel.run(Socket::new(client)).await,
+    let mut client = Socket::new(client);
+    let connected = Box::pin(connect_and_watch(upstream, addr, &mut client)).await;
+    match connected {
+        Ok(tunnel) => tunnel.run(client).await,
         Err(failure) => {
             tracing::warn!(service = %upstream.label, %failure, "TCP connection not forwarded");
             upstream.record_failure(&failure);
-            client.reset_at_end();
+            client.stream.reset_at_end();
         }
     }
+}
+
+/// Connects even if the client leaves meanwhile: it may have sent bytes that need no answer.
+async fn connect_and_watch(
+    upstream: &Arc<Upstream>,
+    addr: &ClientAddr,
+    client: &mut Socket,
+) -> Result<Tunnel, Failure> {
+    let key = hash_key::source(addr.client.ip(), &upstream.via.name);
+    let mut connecting = pin!(connect(upstream, addr, key));
+    let waited = tokio::select! {
+        biased;
+        connected = &mut connecting => return connected,
+        waited = wait_for_early_close(client) => waited,
+    };
+    let mut tunnel = connecting.await?;
+    tunnel.client_left_after = waited;
+    Ok(tunnel)
 }
 
 /// Connects to one of the instances. The time that this takes is the instance's latency.

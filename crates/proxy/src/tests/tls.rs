@@ -187,6 +187,45 @@ async fn a_request_that_is_abandoned_during_the_handshake_is_an_error() {
 }
 
 #[tokio::test]
+async fn a_tcp_client_that_leaves_during_the_handshake_is_an_error_if_it_misses_an_answer() {
+    let (authority, tls) = server_tls();
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("ca.pem"), authority).unwrap();
+    let second = Duration::from_secs(1);
+    // A prompt close only ends the client's message, and a client that only writes misses nothing.
+    for (patience, reply, errors) in
+        [(second, "answer", 1), (Duration::ZERO, "answer", 0), (second, "", 0)]
+    {
+        let tls = tls.clone();
+        let app = App::tcp("one", move |stream| {
+            let tls = tls.clone();
+            async move {
+                tokio::time::sleep(2 * second).await;
+                let (mut stream, _) = tls.accept_offering(&[], stream).await.unwrap();
+                stream.read_to_end(&mut Vec::new()).await.unwrap();
+                stream.write_all(reply.as_bytes()).await.unwrap();
+                let _ = stream.shutdown().await;
+            }
+        })
+        .await;
+        let mut config = trusting_upstream("api", dir.path().join("ca.pem"), 0);
+        config.protocol = Protocol::Tcp;
+        config.timeouts.connect = DEADLINE;
+        let harness = Harness::with(config, &[&app]).await;
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.write_all(b"call").await.unwrap();
+        tokio::time::sleep(patience).await;
+        client.shutdown().await.unwrap();
+        let mut received = String::new();
+        soon(client.read_to_string(&mut received)).await.unwrap();
+        assert_eq!(received, reply);
+        harness.wait_until_inactive().await;
+        let counts = harness.proxy.calls(&|_| false).remove(0).counts;
+        assert_eq!((counts.requests, counts.errors), (1, errors), "{patience:?}, {reply:?}");
+    }
+}
+
+#[tokio::test]
 async fn only_other_tls_paths_restart_an_upstream() {
     let dir = tempfile::tempdir().unwrap();
     let (authority, _) = server_tls();
