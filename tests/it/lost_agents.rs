@@ -68,6 +68,48 @@ fn a_lost_agents_port_gets_no_calls_once_it_has_refused_one() {
 }
 
 #[test]
+fn a_returning_agents_instance_is_tried_until_its_first_probe_unless_it_had_failed() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
+    let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
+    let (ip, dir) = (spec.loopback.0, tempfile::tempdir().unwrap());
+    let _app = App::start("db", ip, 8080);
+    let (hold, failure) = (dir.path().join("hold"), dir.path().join("failure"));
+    let probe = format!(
+        "while test -e {}; do sleep 0.1; done; test ! -e {} || exit 2",
+        hold.display(),
+        failure.display()
+    );
+    let check = json!({ "exec": ["sh", "-c", probe], "interval": "1s", "timeout": "5m" });
+    let service =
+        format!("services: [{{ name: db, address: {ip}, port: 8080, checks: [{check}] }}]");
+    let mut callee = Agent::start(spec.with(&service));
+    let caller = Agent::start(spec_of_caller(&server, "http"));
+    let upstream = Client::new(&format!("{}:9000", caller.spec.loopback.0));
+    let call = || upstream.get("/who").unwrap().status;
+    let is_agent_alive = || {
+        let checks = caller.client().get("/v1/health/node/callee?stale").unwrap().json();
+        let mut checks = checks.as_array().unwrap().iter();
+        checks.any(|check| check["CheckID"] == "serfHealth" && check["Status"] == "passing")
+    };
+    wait_until("the instance is healthy", || call() == 200);
+
+    // The probe fails after the first return, and so before the second loss.
+    for expected in [200, 503] {
+        callee.kill();
+        wait_until("the agent is lost", || !is_agent_alive());
+        std::fs::write(&hold, "").unwrap();
+        callee.launch_again();
+        wait_until("the agent is back", is_agent_alive);
+        for _ in 0..20 {
+            assert_eq!(call(), expected);
+        }
+        std::fs::write(&failure, "").unwrap();
+        std::fs::remove_file(&hold).unwrap();
+        wait_until("the probe has failed", || call() == 503);
+    }
+}
+
+#[test]
 fn a_lost_agents_instance_is_tried_after_a_replica_that_has_served_beside_it() {
     let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
     let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);

@@ -303,6 +303,10 @@ impl CheckDef {
     }
 }
 
+/// The output of a critical probe that passed until its agent was lost, and has not run since the
+/// agent's return. Upstreams act on this text, so it must not change.
+pub const UNCHECKED_SINCE_RETURN: &str = "Not checked yet since the agent returned";
+
 /// Ends the output of a critical probe that has only timed out since it last passed. The output is
 /// the one field of a check that reaches every release, and other datacenters too.
 const ONLY_TIMEOUTS: &str = " (only timeouts since the check last passed)";

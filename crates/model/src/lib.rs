@@ -28,8 +28,8 @@ mod text;
 pub use attributes::{Locality, Meta, NamedPort, ORIGIN, given_meta};
 pub use call_error::CallError;
 pub use check::{
-    CheckDef, CheckKind, Flaps, HttpTarget, Target, TlsTarget, has_only_timeouts, is_check_silent,
-    mark_only_timeouts, mark_slow, truncate_note,
+    CheckDef, CheckKind, Flaps, HttpTarget, Target, TlsTarget, UNCHECKED_SINCE_RETURN,
+    has_only_timeouts, is_check_silent, mark_only_timeouts, mark_slow, truncate_note,
 };
 pub use cluster_time::ClusterTime;
 pub use digest::{Digest, TokenId, unhex};

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use remora_model::{CheckDef, CheckKind, Health, Source};
+use remora_model::{CheckDef, CheckKind, Health, Source, UNCHECKED_SINCE_RETURN};
 use remora_state::{CatalogOp, CheckRow, CommandRejected, State};
 
 use super::local_state::{Check, Edit, LocalState, Service};
@@ -67,7 +67,8 @@ pub(super) fn adopt_catalog(local: &LocalState, state: &State, scope: &Scope) ->
 }
 
 /// Returns edits that restore the last status of checks that have no result yet, if it still holds
-/// or if they replace checks that were mirrored from Consul.
+/// or if they replace checks that were mirrored from Consul. Others get a mark if only their agent
+/// was lost.
 pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
     let node = &local.folded;
     let fresh =
@@ -82,7 +83,11 @@ pub(super) fn restore_statuses(local: &LocalState, state: &State) -> Vec<Edit> {
         if (check.source, row.source) == (Source::Api, Source::Api) {
             return Some(adopted_check(local, check.def.clone(), row, state));
         }
-        still_holds(local, row, state).then(|| check.clone().with_result(row.status, &row.output))
+        if still_holds(local, row, state) {
+            return Some(check.clone().with_result(row.status, &row.output));
+        }
+        (check.status == Health::Critical && was_only_agent_lost(local, row, state))
+            .then(|| check.clone().with_result(Health::Critical, UNCHECKED_SINCE_RETURN))
     });
     resumed.map(Edit::PutCheck).collect()
 }
@@ -146,7 +151,23 @@ pub(super) fn adopted_check(
     if keeps_status || still_holds(local, row, state) {
         return check.with_result(row.status, &row.output);
     }
+    if was_only_agent_lost(local, row, state) {
+        return check.with_result(Health::Critical, UNCHECKED_SINCE_RETURN);
+    }
     check.with_result(Health::Critical, NOT_CHECKED_YET)
+}
+
+/// Returns whether a probe passed until the agent was lost, and nothing else is known against its
+/// instance. Upstreams try such an instance as a last resort, and the agent's return must not end that.
+/// The result itself is too old to keep: the host may have rebooted.
+fn was_only_agent_lost(local: &LocalState, row: &CheckRow, state: &State) -> bool {
+    let of_node = state.checks_of(&row.node, "").iter();
+    let mut failing =
+        of_node.filter(|check| check.source == Source::System && check.status == Health::Critical);
+    matches!(row.def.kind, CheckKind::Probe { .. })
+        && (row.status != Health::Critical || &*row.output == UNCHECKED_SINCE_RETURN)
+        && is_about_same_app(local, row, state)
+        && failing.all(|check| state.is_only_agent_gone(check))
 }
 
 /// Returns whether a result of the agent's last run counts until the next one. It does if the apps
@@ -158,7 +179,12 @@ fn still_holds(local: &LocalState, row: &CheckRow, state: &State) -> bool {
 pub(super) fn stayed_in_service(local: &LocalState, row: &CheckRow, state: &State) -> bool {
     let mut of_node = state.checks_of(&row.node, "").iter();
     let was_down = of_node.any(|it| it.source == Source::System && it.status == Health::Critical);
-    !(was_down || has_moved(local, row, state) || local.supervises_app)
+    !was_down && is_about_same_app(local, row, state)
+}
+
+/// Returns whether a result is this agent's, about an app that may still run at the same address.
+fn is_about_same_app(local: &LocalState, row: &CheckRow, state: &State) -> bool {
+    !(has_moved(local, row, state) || local.supervises_app)
         && row.source != Source::Catalog
         && row.def.kind != CheckKind::Static
 }

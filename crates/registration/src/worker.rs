@@ -53,8 +53,8 @@ use remora_cluster::{Cluster, OwnToken, ProposeError};
 use remora_health::{CheckUpdate, Runner, expired, log_status_change};
 use remora_lifecycle::TaskContext;
 use remora_model::{
-    CheckDef, CheckKind, Folded, Health, Index, has_only_timeouts, limits, mark_only_timeouts,
-    mark_slow,
+    CheckDef, CheckKind, Folded, Health, Index, UNCHECKED_SINCE_RETURN, has_only_timeouts, limits,
+    mark_only_timeouts, mark_slow,
 };
 use remora_state::{Outcome, Topic};
 use remora_telemetry::Metrics;
@@ -375,7 +375,9 @@ impl Worker {
         // explicitly does not get the mark by timing out later: a database replica that fails the
         // check for the primary is still a replica. The worker decides this because it has the
         // check's previous status. A probe that was restarted does not know of earlier failures.
-        let was_usable = check.status != Health::Critical || has_only_timeouts(&check.output);
+        let was_usable = check.status != Health::Critical
+            || has_only_timeouts(&check.output)
+            || check.output == UNCHECKED_SINCE_RETURN;
         let only_timeouts = result.only_timeouts && result.status == Health::Critical && was_usable;
         let is_slow = result.is_slow && result.status != Health::Critical;
         let output = mark_only_timeouts(mark_slow(result.output, is_slow), only_timeouts);

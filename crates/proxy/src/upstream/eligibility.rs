@@ -1,6 +1,6 @@
 //! Which instances of an upstream get calls, by their checks. Pure.
 
-use remora_model::{CheckKind, Health, has_only_timeouts, is_check_silent};
+use remora_model::{CheckKind, Health, UNCHECKED_SINCE_RETURN, has_only_timeouts, is_check_silent};
 use remora_state::{CheckRow, InstanceView, State};
 
 use crate::balance::Tier;
@@ -14,7 +14,8 @@ pub(crate) enum Eligibility {
     Drained,
     /// Its checks only time out. Load does that to all instances together, and they still serve.
     TimedOut,
-    /// It was healthy when its agent vanished, which says nothing about the app.
+    /// It was healthy when its agent vanished, which says nothing about the app. If the agent is back,
+    /// it has not probed the instance yet.
     AgentLost,
 }
 
@@ -33,7 +34,10 @@ impl Eligibility {
             // The cluster notices only that a node's address is taken, not a container's.
             let address = &view.instance.def.address;
             let is_at_node = address.is_empty() || *address == view.node.def.address;
-            let is_alive = is_at_node && failing().all(|check| state.is_only_agent_gone(check));
+            let is_alive = is_at_node
+                && failing().all(|check| {
+                    state.is_only_agent_gone(check) || is_unchecked_since_return(check)
+                });
             is_alive.then_some(Eligibility::AgentLost)
         }
     }
@@ -46,6 +50,10 @@ fn is_probe(check: &CheckRow) -> bool {
 
 fn is_timed_out(check: &CheckRow) -> bool {
     is_probe(check) && has_only_timeouts(&check.output)
+}
+
+fn is_unchecked_since_return(check: &CheckRow) -> bool {
+    is_probe(check) && &*check.output == UNCHECKED_SINCE_RETURN
 }
 
 /// Returns whether one of the instance's own probes is slow, or has timed out.
