@@ -2,7 +2,7 @@
 
 pub(crate) mod departure;
 pub(crate) mod discovery;
-mod eligibility;
+pub(crate) mod eligibility;
 pub(crate) mod endpoint;
 pub(crate) mod http2;
 mod instance_series;
@@ -279,12 +279,32 @@ impl Upstream {
         let set = self.set.current.load();
         let mut levels = set.iter().flat_map(|set| set.levels());
         !self.config.fallback.is_empty()
-            && levels.any(|it| contains(it, target) && is_at_ejection_limit(it, target, self.now()))
+            && levels.any(|it| {
+                contains(it, target) && is_at_ejection_limit(it, target, self.now(), most_ejected)
+            })
     }
 
     /// Ejects an instance for a while because its requests fail, unless too many instances are
     /// ejected already and no fallback can take their traffic.
     pub(crate) fn eject(&self, target: &EndpointTarget, reason: &str) {
+        self.eject_within(most_ejected, target, reason);
+    }
+
+    /// Ejects an instance that cannot be connected to. If its agent is lost too, its host is down, and
+    /// any number of those may be ejected but the last. Otherwise the usual limit holds, because
+    /// overload and a fault of this host's own network also make connections fail.
+    fn eject_unreachable(&self, target: &EndpointTarget, reason: &str) {
+        let is_agent_lost =
+            target.departure.is_guess() && *self.set.eligibility.lock() == Eligibility::AgentLost;
+        if is_agent_lost {
+            self.eject_within(|all| all.saturating_sub(1), target, reason);
+        } else {
+            self.eject(target, reason);
+        }
+    }
+
+    /// `limit` returns how many of a target's instances may be ejected.
+    fn eject_within(&self, limit: fn(usize) -> usize, target: &EndpointTarget, reason: &str) {
         let set = self.set.current.load();
         let Some(set) = set.as_ref() else { return };
         let now = self.now();
@@ -292,7 +312,7 @@ impl Upstream {
         let Some(level) = levels.find(|level| contains(level, target)) else { return };
         let has_fallback =
             levels.flat_map(LocalitySet::members).any(|one| !one.target.health.is_out(now));
-        if !has_fallback && is_at_ejection_limit(level, target, now) {
+        if !has_fallback && is_at_ejection_limit(level, target, now, limit) {
             return;
         }
         let Some(period) = target.health.eject(now) else { return };
@@ -373,8 +393,8 @@ fn is_at_ejection_limit(
     level: &LocalitySet<WeightedTarget>,
     target: &EndpointTarget,
     now: Duration,
+    limit: fn(usize) -> usize,
 ) -> bool {
     let others = level.members().filter(|other| !std::ptr::eq(&*other.target, target));
-    others.filter(|other| other.target.health.is_out(now)).count()
-        >= most_ejected(level.members().count())
+    others.filter(|other| other.target.health.is_out(now)).count() >= limit(level.members().count())
 }

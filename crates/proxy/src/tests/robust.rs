@@ -10,6 +10,7 @@ use super::*;
 use crate::balance::{Policy, Tier};
 use crate::transport::connect::Alpn;
 use crate::upstream::discovery::healthy_instances;
+use crate::upstream::eligibility::Eligibility;
 use crate::upstream::queue::Choice;
 use crate::upstream::{Instances, endpoint, metrics};
 
@@ -259,6 +260,32 @@ async fn changes_between_requests_do_not_favour_the_first_instance() {
         assert!(Arc::ptr_eq(first, &target));
     }
     assert_eq!(known.len(), 2, "both were asked");
+}
+
+#[tokio::test]
+async fn more_than_half_are_ejected_only_if_their_agents_are_lost_and_never_the_last() {
+    for (eligibility, count, expected) in [
+        (Eligibility::AgentLost, 6, 5),
+        (Eligibility::AgentLost, 1, 0),
+        (Eligibility::Healthy, 6, 3),
+        (Eligibility::TimedOut, 6, 3),
+    ] {
+        let upstream = alone(upstream(Protocol::Http));
+        let endpoints = (1..=count).map(|port: u16| {
+            let (node, id, host) = ("here".into(), port.to_string().into(), "127.0.0.1".into());
+            let endpoint =
+                Endpoint { datacenter: None, node, id, host, port, socket: None, weight: 1 };
+            (Tier::default(), endpoint)
+        });
+        let (endpoints, is_guess) = (endpoints.collect(), eligibility == Eligibility::AgentLost);
+        upstream.replace(&Instances { endpoints, eligibility, is_guess, ..Instances::default() });
+        let targets = upstream.targets();
+        for target in &targets {
+            upstream.record_unreachable(target, "it is down");
+        }
+        let ejected = targets.iter().filter(|target| target.health.is_ejected()).count();
+        assert_eq!(ejected, expected, "{count} that are {eligibility:?}");
+    }
 }
 
 #[tokio::test]

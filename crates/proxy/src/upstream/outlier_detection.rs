@@ -105,7 +105,7 @@ impl Upstream {
         target.load.silence.record_error();
         target.meter.untimed(self.now());
         target.meter.failed(self.now());
-        self.eject(target, reason);
+        self.eject_unreachable(target, reason);
     }
 
     /// Counts a call that the proxy has answered itself.
