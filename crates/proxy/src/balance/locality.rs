@@ -106,6 +106,9 @@ impl<T: SetMember> LocalitySet<T> {
 
     /// Returns a member for which `usable` is true; see [`EndpointSet::pick`]. If there is none at
     /// the distance that was drawn, the others are searched, the nearest first.
+    ///
+    /// A policy compares only members at one distance, so a hung one that is alone there would get every
+    /// call until it is suspect. Those go to the nearest member that has not stalled, unless they are sticky.
     pub fn pick(
         &self,
         now: Duration,
@@ -115,7 +118,7 @@ impl<T: SetMember> LocalitySet<T> {
     ) -> Option<&T> {
         let drawn = match &self.tiers[..] {
             [] => return None,
-            [_] => 0,
+            [(_, only)] => return only.pick(now, key, rng, usable),
             tiers => {
                 // Traffic that no tier takes goes to the nearest tier. A key always maps to the
                 // same tier.
@@ -130,6 +133,13 @@ impl<T: SetMember> LocalitySet<T> {
         };
         let others = (0..self.tiers.len()).filter(|tier| *tier != drawn);
         let mut sets = [drawn].into_iter().chain(others).filter_map(|tier| self.tiers.get(tier));
-        sets.find_map(|(_, set)| set.pick(now, key, rng, &usable))
+        let picked = sets.find_map(|(_, set)| set.pick(now, key, rng, &usable))?;
+        let is_sticky = key.is_some() && self.policy == Policy::RingHash;
+        if is_sticky || !picked.load().is_stalled(now) {
+            return Some(picked);
+        }
+        let is_better =
+            |member: &T| member.weight() > 0 && usable(member) && !member.load().is_stalled(now);
+        self.tiers.iter().find_map(|(_, set)| set.pick(now, None, rng, is_better)).or(Some(picked))
     }
 }

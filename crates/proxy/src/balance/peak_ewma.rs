@@ -153,6 +153,12 @@ impl PeakEwma {
         (self.latency_at(now).max(penalty) + LATENCY_FLOOR) * self.queue()
     }
 
+    /// Returns whether the endpoint has just stopped answering. See [`Silence::is_stalled`].
+    pub(super) fn is_stalled(&self, now: Duration) -> bool {
+        let latency = || Duration::from_nanos((self.latency_at(now) + LATENCY_FLOOR) as u64);
+        self.silence.is_stalled(now, self.outstanding(), latency)
+    }
+
     /// Returns the length of the queue with one more request.
     pub(super) fn queue(&self) -> f64 {
         f64::from(self.outstanding()) + 1.0

@@ -43,6 +43,9 @@ const CHECKED_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest time between trials. An open stream or an idle connection also makes them rare, and
 /// must not keep the calls from an endpoint that has recovered.
 const MAX_TRIAL_INTERVAL: Duration = Duration::from_secs(160);
+/// For how long a silence sends calls to other zones without a verdict. It outlasts [`MIN_SILENCE`], so
+/// that no call slips through before the review.
+const MAX_SPILL: Duration = Duration::from_secs(3);
 /// A peer that has answered within this time works, whatever its check says.
 pub const RECENT_ANSWER: Duration = Duration::from_secs(5);
 
@@ -169,6 +172,21 @@ impl Silence {
             MIN_UNANSWERED.. if !self.is_trial_due(now, open) => silence().min(MAX_PENALTY),
             _ => Duration::ZERO,
         }
+    }
+
+    /// Returns whether the endpoint has a [`Silence::penalty`] of more than twice its usual latency, and
+    /// [`judge`] may yet find it suspect. `latency` is its smoothed one, which fades while it is idle.
+    pub(super) fn is_stalled(
+        &self,
+        now: Duration,
+        open: u32,
+        latency: impl FnOnce() -> Duration,
+    ) -> bool {
+        let penalty = self.penalty(now, open);
+        !penalty.is_zero()
+            && penalty < MAX_SPILL
+            && self.has_ever_answered()
+            && penalty / 2 > latency().max(Duration::from_nanos(self.answer_time.load(Relaxed)))
     }
 
     /// Returns false if [`judge`] would find the endpoint answering, whatever its peers do.

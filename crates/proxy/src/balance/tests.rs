@@ -332,6 +332,52 @@ fn traffic_stays_in_the_zone_while_enough_of_it_is_healthy() {
     }
 }
 
+/// Returns a member whose last answer took `latency`, and that has got `calls` more at `sent`.
+fn silent(id: usize, latency: Option<Duration>, calls: u32, sent: Duration) -> Fake {
+    let member = fake(id, 1);
+    let silence = &member.load.silence;
+    if let Some(latency) = latency {
+        silence.record_success(sent, latency);
+    }
+    for _ in 0..calls {
+        silence.record_pick(sent);
+        silence.record_call(sent);
+    }
+    member
+}
+
+#[test]
+fn calls_leave_the_zone_of_a_stalled_endpoint_until_a_verdict_is_due() {
+    let sent = Duration::from_secs(100);
+    let (quick, slow) = (Some(Duration::from_millis(5)), Some(Duration::from_millis(1300)));
+    let local = |latency, calls| (Tier::default(), silent(0, latency, calls, sent));
+    let far = Tier { distance: Distance::Far, ..Tier::default() };
+    let remote = |calls| (far, silent(1, quick, calls, sent));
+    let neighbor = (Tier::default(), fake(2, 1));
+    for (case, members, millis, key, expected) in [
+        ("hung", vec![local(quick, 2), remote(0)], 20, None, 1),
+        ("hung until the review", vec![local(quick, 3), remote(0)], 1700, None, 1),
+        ("hung beside a neighbor", vec![local(quick, 3), neighbor, remote(0)], 20, None, 2),
+        ("a burst", vec![local(quick, 8), remote(0)], 8, None, 0),
+        ("slow", vec![local(slow, 8), remote(0)], 2000, None, 0),
+        ("one long poll", vec![local(quick, 1), remote(0)], 1000, None, 0),
+        ("two long polls", vec![local(quick, 2), remote(0)], 1000, None, 0),
+        ("long polls that are not suspect", vec![local(quick, 8), remote(0)], 3000, None, 0),
+        ("a protocol without answers", vec![local(None, 8), remote(0)], 1000, None, 0),
+        ("all are silent", vec![local(quick, 3), remote(3)], 1000, None, 0),
+        ("a spare", vec![local(quick, 3), (far, fake(1, 0))], 1000, None, 0),
+        ("a session", vec![local(quick, 3), remote(0)], 1000, Some(7), 0),
+        ("alone", vec![local(quick, 3)], 1000, None, 0),
+    ] {
+        let set = PrioritySet::new(Policy::RingHash, members, &Default::default(), 0);
+        let (level, now) = (set.levels().next().unwrap(), sent + Duration::from_millis(millis));
+        let mut rng = StdRng::seed_from_u64(2);
+        for _ in 0..20 {
+            assert_eq!(level.pick(now, key, &mut rng, |_| true).unwrap().id, expected, "{case}");
+        }
+    }
+}
+
 proptest! {
     /// A member of weight 0 is never picked unless all have it, whatever the loads.
     #[test]
