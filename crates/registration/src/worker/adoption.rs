@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use remora_cluster::Consistency;
-use remora_model::{CheckDef, Health, Index};
+use remora_model::{CheckDef, Health, Index, UNCHECKED_SINCE_RETURN};
 use remora_state::{Outcome, State};
 
 use super::{PendingProposal, Worker};
@@ -113,8 +113,17 @@ impl Worker {
             let newer = unsent.iter().find(|it| it.check == *id && row.modified <= it.after);
             let (status, output) =
                 newer.map_or((row.status, &*row.output), |it| (it.status, &it.output));
-            let is_resumed =
-                stayed_in_service(&self.local, row, state) && self.runner.resume(id, status);
+            let is_unchecked = output == UNCHECKED_SINCE_RETURN
+                || self.local.check(id).is_some_and(|check| check.output == UNCHECKED_SINCE_RETURN);
+            if is_unchecked {
+                // A probe reports only changes, so a failure without output that it has reported already
+                // would never replace the mark. A new probe reports its first result.
+                self.runner.remove(id);
+                self.update_check(id);
+            }
+            let is_resumed = !is_unchecked
+                && stayed_in_service(&self.local, row, state)
+                && self.runner.resume(id, status);
             let is_latest = newer.is_some() && !self.unsent.checks.contains(id);
             if is_resumed || is_latest && !self.local.supervises_app {
                 self.record_result(id.clone(), status, output.to_owned(), Instant::now());
