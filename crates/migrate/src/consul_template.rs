@@ -7,6 +7,7 @@ use remora_render::{Delimiters, Engine, Syntax};
 use super::attributes;
 use super::command::{self, Command};
 use super::exec::{self, Exec, NO_SIGNAL};
+use super::exec_env::ExecEnv;
 use super::note::{Note, Place};
 use super::output::Migrated;
 use super::reloads::Reload;
@@ -46,15 +47,9 @@ const GLOBAL: &[(&str, &str)] = &[
     ("parse_only", "use `remora check-config`"),
 ];
 
-const TEMPLATE: &[(&str, &str)] = &[
-    ("error_fatal", FATAL),
-    ("function_denylist", DENYLIST),
-    ("function_blacklist", DENYLIST),
-    ("sandbox_path", "templates may read all files that the agent may read"),
-];
+const TEMPLATE: &[(&str, &str)] = &[("error_fatal", FATAL)];
 
 const TEMPLATE_EXEC: &[(&str, &str)] = &[
-    ("env", "a reload gets the agent's environment: put `env` before the command to change it"),
     ("splay", APP_ONLY),
     ("reload_signal", APP_ONLY),
     ("kill_signal", APP_ONLY),
@@ -65,7 +60,8 @@ const STORE: &str = "Remora holds keys and services itself";
 const LOCAL: &str = "not needed: the agent reads its own copy of keys and services";
 const LOGS: &str = "the agent logs to its standard error output";
 const FATAL: &str = "a template that fails keeps its old file, and the agent continues";
-const DENYLIST: &str = "all functions are available";
+const RELOAD_ENV: &str =
+    "a reload gets the agent's environment: put `env` before the command to change it";
 const APP_ONLY: &str = "ignored: consul-template does not apply it to a template's command either";
 
 /// What differs whatever the settings are.
@@ -96,12 +92,8 @@ pub(super) fn translate(mut files: Vec<Block>, migrated: &mut Migrated) {
             if let Some(template) = template(&mut block, &defaults, &mut migrated.notes) {
                 template.add_to(migrated);
             }
-            block.skip_if_off(&[
-                "error_fatal",
-                "function_denylist",
-                "function_blacklist",
-                "sandbox_path",
-            ]);
+            report_restrictions(&mut block, &mut migrated.notes);
+            block.skip_if_off(&["error_fatal"]);
             migrated.notes.extend(block.finish(TEMPLATE));
         }
         exec.merge(&mut file, &mut migrated.notes);
@@ -177,6 +169,20 @@ fn template(block: &mut Block, defaults: &Defaults, notes: &mut Vec<Note>) -> Op
     Some(Template { place: block.place.clone(), source, syntax, destination, options })
 }
 
+/// Reports the limits on what a template may do. They also cover later versions of its source, so
+/// it is not enough that the current one stays within them.
+fn report_restrictions(block: &mut Block, notes: &mut Vec<Note>) {
+    for name in ["function_denylist", "function_blacklist"] {
+        if !block.list(name).is_empty() {
+            notes.push(block.place_of(name).lost_restriction("all functions are available"));
+        }
+    }
+    if block.text("sandbox_path").is_some() {
+        let consequence = "templates may read all files that the agent may read";
+        notes.push(block.place_of("sandbox_path").lost_restriction(consequence));
+    }
+}
+
 fn syntax(block: &mut Block, defaults: &Defaults) -> Syntax {
     let left = block.text("left_delimiter").unwrap_or_else(|| defaults.delimiters.left.clone());
     let right = block.text("right_delimiter").unwrap_or_else(|| defaults.delimiters.right.clone());
@@ -202,13 +208,19 @@ fn options(block: &mut Block, defaults: &Defaults, notes: &mut Vec<Note>) -> Map
 fn reload(block: &mut Block, notes: &mut Vec<Note>) -> Option<Yaml> {
     let mut words = command::words(block);
     let mut timeout = command_timeout(block, "command_timeout");
+    let mut env = ExecEnv::default();
     if let Some(mut exec) = block.block("exec") {
+        if let Some(settings) = exec.block("env") {
+            exec.note("env", RELOAD_ENV);
+            env.merge(settings, notes);
+        }
         words = command::words(&mut exec).or(words);
         timeout = command_timeout(&mut exec, "timeout").or(timeout);
         exec::check_enabled(&mut exec);
         notes.extend(exec.finish(TEMPLATE_EXEC));
     }
     let command = Command::from_words(words?)?;
+    notes.extend(env.filters().map(|place| place.lost_restriction(RELOAD_ENV)));
     Some(Yaml::Reload(Reload { argv: command.argv, timeout: timeout.unwrap_or(COMMAND_TIMEOUT) }))
 }
 

@@ -62,8 +62,11 @@ pub(super) fn translate(files: Vec<Block>, migrated: &mut Migrated) {
     notes.extend(wait.bounds().map(|bounds| bounds.place.note(reason)));
     let reason = "ignored, as by envconsul: a change restarts the app";
     notes.extend(exec.reload_signal.take().map(|(_, place)| place.note(reason)));
-    let reason = "envconsul filters the variables of keys too; now the app gets all of them";
-    notes.extend(exec.env.filters().map(|place| place.note(reason)));
+    let reason = "envconsul filters the variables of keys too, but Remora passes all of them";
+    for filter in exec.env.filters() {
+        let has_keys = !prefixes.is_empty();
+        notes.push(if has_keys { filter.lost_restriction(reason) } else { filter.note(reason) });
+    }
     exec.env.pristine = exec.env.pristine.take().or(pristine);
     let command = exec.command.take().unwrap_or_else(|| {
         let reason = "missing: set `run.command`, or start `remora run -c FILE -- COMMAND`";

@@ -61,7 +61,8 @@ impl ExecEnv {
 
     /// Returns the keys of the section `run`.
     pub(super) fn into_run(self, notes: &mut Vec<Note>) -> Map {
-        let hidden_by = self.pristine.as_ref().or(self.allowlist.first().map(|(_, place)| place));
+        // Remora has no denylist, so one hides all variables that are not passed by name.
+        let hidden_by = self.filters().next();
         let passed = if self.pristine.is_some() { Vec::new() } else { self.passed(notes) };
         let mut run = Map::new();
         if let Some(place) = hidden_by {
@@ -99,9 +100,8 @@ impl ExecEnv {
         for (pattern, place) in &self.denylist {
             names.retain(|name| !may_match(pattern, name));
             if self.allowlist.is_empty() {
-                let reason =
-                    "start the agent without it, or use `run.clean_env` and `run.pass_env`";
-                notes.push(place.note(format!("{pattern:?} is not hidden: {reason}")));
+                let reason = "hides all inherited variables: list those that the app needs in `run.pass_env`";
+                notes.push(place.note(reason));
             } else if pattern.contains(WILDCARDS) {
                 notes.push(place.note(format!("`run.pass_env` omits what {pattern:?} may match")));
             }

@@ -1,7 +1,8 @@
 //! Translates the settings of Consul, consul-template, confd and envconsul.
 //!
 //! A setting is either translated with the meaning and the default that it has in its tool, or
-//! reported in a note. The same holds for each file of a config directory.
+//! reported in a note. The same holds for each file of a config directory. A restriction of a
+//! template or a command that Remora cannot enforce fails the migration.
 
 mod attributes;
 mod command;
@@ -66,6 +67,13 @@ pub fn translate(paths: &[PathBuf]) -> anyhow::Result<Migrated> {
     reloads::reconcile(&mut migrated);
     migrated.notes.sort_unstable();
     migrated.notes.dedup();
+    let fatal = migrated.notes.iter().filter(|note| note.is_fatal);
+    let lost: String = fatal.map(|note| format!("\n{note}")).collect();
+    if !lost.is_empty() {
+        bail!(
+            "Remora cannot enforce these restrictions; remove them to migrate without them:{lost}"
+        );
+    }
     Ok(migrated)
 }
 

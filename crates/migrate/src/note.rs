@@ -17,6 +17,8 @@ pub(super) struct Place {
 pub(super) struct Note {
     pub(super) place: Place,
     reason: String,
+    /// The config would allow more than the tool did, so the migration fails.
+    pub(super) is_fatal: bool,
 }
 
 impl Place {
@@ -32,7 +34,12 @@ impl Place {
     }
 
     pub(super) fn note(&self, reason: impl Into<String>) -> Note {
-        Note { place: self.clone(), reason: reason.into() }
+        Note { place: self.clone(), reason: reason.into(), is_fatal: false }
+    }
+
+    /// Reports a restriction that Remora cannot enforce.
+    pub(super) fn lost_restriction(&self, consequence: &str) -> Note {
+        Note { is_fatal: true, ..self.note(consequence) }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Every documented setting of the three tools, with its default and its special values.
 
-use super::{Output, directory, migrate};
+use super::{Output, directory, migrate, translate};
 
 /// A row has three columns, separated by ` => `:
 ///
@@ -25,10 +25,7 @@ error_on_missing_key = true => strict: true
 error_on_missing_key = false => no strict
 error_fatal = true => contents: x => template.error_fatal
 error_fatal = false => contents: x
-function_denylist = ["plugin"] => contents: x => template.function_denylist
-function_blacklist = ["plugin"] => contents: x => template.function_blacklist
 function_denylist = [] sandbox_path = "" source = "" => contents: x
-sandbox_path = "/srv" => contents: x => template.sandbox_path
 source = "a.ctmpl" => no templates => template
 retries = 3 => contents: x => template.retries
 left_delimiter = "[[" right_delimiter = "]]" => left_delimiter: "[["; right_delimiter: "]]"
@@ -75,6 +72,7 @@ exec { command = "a" enabled = false } => reload: { command: ["a"], timeout: "30
 exec { command = "a" } exec { timeout = "5s" } => no reload => template.exec
 exec { env { pristine = true } splay = "1s" } => no reload => template.exec.env template.exec.splay
 exec { kill_signal = "" kill_timeout = "1s" } => no reload => template.exec.kill_signal template.exec.kill_timeout
+exec { command = "a" env { custom = ["A=1"] denylist = [] } } => contents: x => template.exec.env
 exec { reload_signal = "SIGHUP" } => no reload => template.exec.reload_signal
 wait { min = "2s" max = "3s" } => wait: { min: "2s", max: "3s" } => template.wait
 wait { min = "2s" } => wait: { min: "2s", max: "8s" } => template.wait
@@ -161,8 +159,8 @@ env { allowlist = ["A"] } => clean_env: true; pass_env: ["A"] => exec.env.allowl
 env { allowlist = ["PATH", "A_*"] } => pass_env: ["PATH"] => exec.env.allowlist
 env { allowlist = ["PATH", "A", "AB"] denylist = ["A"] } => pass_env: ["PATH", "AB"]
 env { allowlist = ["PATH", "A", "AB"] blacklist = ["*B"] } => pass_env: ["PATH", "A"] => exec.env.blacklist
-env { denylist = ["VAULT_*"] } => pass_env: ["CONSUL_HTTP_TOKEN"]; no clean_env => exec.env.denylist
-env { denylist = ["CONSUL_[A-Z]*"] } => no pass_env => exec.env.denylist
+env { denylist = ["VAULT_*"] } => pass_env: ["CONSUL_HTTP_TOKEN"]; clean_env: true => exec.env.denylist exec.env.denylist
+env { blacklist = ["CONSUL_[A-Z]*", "A"] } => no pass_env; clean_env: true => exec.env.blacklist exec.env.blacklist
 
 # exec { command = "app" } prefix { % }
 path = "a/b" => env: ["a/b/"]; env_names: keep; on_change: restart; stop_signal: SIGINT; grace: "30s"
@@ -199,6 +197,8 @@ template { contents = "x" destination = "/a" } => no templates => template
 exec { kill_signal = "SIGTERM" } => stop_signal: SIGTERM => exec.command
 exec { command = "app -x" } => signal_group: true
 exec { command = "app" reload_signal = "SIGHUP" } => on_change: restart => exec.reload_signal
+
+# upcase = true %
 exec { command = "app" env { allowlist = ["PATH"] } } => pass_env: ["PATH"] => exec.env.allowlist
 exec { command = "app" env { pristine = true } } => clean_env: true => exec.env.pristine exec.env.pristine
 "#;
@@ -300,4 +300,27 @@ fn check_table(table: &str, migrate: fn(&[&str]) -> Output) {
 fn every_setting_is_translated_or_reported() {
     check_table(HCL, migrate_hcl);
     check_table(TOML, migrate_toml);
+}
+
+#[test]
+fn a_restriction_that_would_be_lost_fails_the_migration() {
+    let template = r#"template { contents = "x" destination = "/a" % }"#;
+    let reload = &*template.replace('%', r#"command = "a" exec { env { % } }"#);
+    let envconsul = r#"prefix { path = "a" } exec { command = "app" env { % } }"#;
+    for (frame, name, value) in [
+        (template, "function_denylist", r#"["plugin"]"#),
+        (template, "function_blacklist", r#""plugin""#),
+        (template, "sandbox_path", r#""/srv""#),
+        (reload, "pristine", "true"),
+        (reload, "denylist", r#"["A"]"#),
+        (reload, "whitelist", r#"["A"]"#),
+        (envconsul, "pristine", "true"),
+        (envconsul, "allowlist", r#"["A"]"#),
+        (envconsul, "blacklist", r#"["A"]"#),
+    ] {
+        let settings = frame.replace('%', &format!("{name} = {value}"));
+        let dir = directory(&[("a.hcl", &*settings)]);
+        let Err(error) = translate(&[dir.path().join("a.hcl")]) else { panic!("{settings}") };
+        assert!(error.to_string().contains(&format!(".{name}: ")), "{settings}: {error}");
+    }
 }
