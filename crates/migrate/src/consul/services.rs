@@ -3,6 +3,7 @@
 //! A service is translated with all of its checks or not at all: without one of them, it would be
 //! healthy when it should not be.
 
+use std::collections::BTreeSet;
 use std::slice;
 
 use anyhow::{Result, bail, ensure};
@@ -11,6 +12,7 @@ use serde_json::Value as Json;
 use remora_access::hcl::{Item, Value};
 use remora_config::{Definition, DefinitionFile};
 use remora_model::{CheckDef, CheckKind, ServiceDef, Target};
+use remora_registration::name_checks;
 
 use super::config::{Config, validate};
 use super::settings::{Found, Settings};
@@ -49,27 +51,65 @@ pub(super) fn translate(settings: &mut Settings, config: &mut Config) {
         redact(settings, &place, "the node", slice::from_mut(&mut check));
         let entry = service_yaml::check(&check);
         let checked = check_scripts(slice::from_ref(&check), allows_scripts);
-        match checked.and_then(|()| validate("checks", Json::Array(vec![entry.clone()]))) {
-            Ok(()) => node_checks.push(entry),
+        match checked.and_then(|()| validate("checks", Json::Array(vec![entry]))) {
+            Ok(()) => node_checks.push((place, check)),
             Err(reason) => settings.note(&place, format!("{:?} is left out: {reason}", check.name)),
         }
     }
-    if !node_checks.is_empty() {
-        config.set("checks", node_checks);
-    }
-    let mut entries = Vec::new();
+    let mut valid = Vec::new();
     for mut service in services {
         redact(settings, &service.place, &format!("{:?}", service.def.id), &mut service.checks);
-        match entry(&service, allows_scripts) {
-            Ok(entry) => entries.push(entry),
+        match check_service(&service, allows_scripts) {
+            Ok(()) => valid.push(service),
             Err(reason) => {
                 settings
                     .note(&service.place, format!("{:?} is left out: {reason}", service.def.id));
             }
         }
     }
-    if !entries.is_empty() {
-        config.set("services", entries);
+    rename_duplicate_checks(settings, &mut valid, &mut node_checks);
+    if !node_checks.is_empty() {
+        let entries = node_checks.iter().map(|(_, check)| service_yaml::check(check));
+        config.set("checks", entries.collect::<Vec<_>>());
+    }
+    if !valid.is_empty() {
+        let entries =
+            valid.iter().map(|service| service_yaml::service(&service.def, &service.checks));
+        config.set("services", entries.collect::<Vec<_>>());
+    }
+}
+
+/// Makes the ids of checks unique, as the agent requires. In Consul, a check replaces an earlier
+/// one with its id, so the last one keeps the id.
+fn rename_duplicate_checks(
+    settings: &mut Settings,
+    services: &mut [Service],
+    node_checks: &mut [(Place, CheckDef)],
+) {
+    // Each check with the id that the agent would give it.
+    let mut checks = Vec::new();
+    for service in services {
+        let named = name_checks(&service.def, service.checks.clone());
+        for (check, named) in service.checks.iter_mut().zip(named) {
+            checks.push((named.id.to_string(), &service.place, check));
+        }
+    }
+    for (place, check) in node_checks {
+        let id = if check.id.is_empty() { check.name.to_string() } else { check.id.to_string() };
+        checks.push((id, &*place, check));
+    }
+    let mut taken: BTreeSet<String> = checks.iter().map(|(id, ..)| id.clone()).collect();
+    let mut kept = BTreeSet::new();
+    for (id, place, check) in checks.into_iter().rev() {
+        if kept.insert(id.clone()) {
+            continue;
+        }
+        let mut number = 2_usize;
+        while !taken.insert(format!("{id}-{number}")) {
+            number += 1;
+        }
+        check.id = format!("{id}-{number}").into();
+        settings.note(place, format!("another check has the id {id:?}: renamed to {:?}", check.id));
     }
 }
 
@@ -97,12 +137,11 @@ fn check_scripts(checks: &[CheckDef], allows_scripts: bool) -> Result<()> {
     Ok(())
 }
 
-fn entry(service: &Service, allows_scripts: bool) -> Result<Json> {
+fn check_service(service: &Service, allows_scripts: bool) -> Result<()> {
     ensure!(service.is_complete, "one of its checks cannot be translated");
     check_scripts(&service.checks, allows_scripts)?;
     let entry = service_yaml::service(&service.def, &service.checks);
-    validate("services", Json::Array(vec![entry.clone()]))?;
-    Ok(entry)
+    validate("services", Json::Array(vec![entry]))
 }
 
 fn read_services(settings: &mut Settings) -> Vec<Service> {

@@ -178,3 +178,19 @@ fn an_agent_and_its_templates_become_one_config() {
     let output = migrate(&dir, &["agent.hcl", "template.hcl"]);
     assert_lines(&output, &["role: edge", "destination: /tmp/a"]);
 }
+
+#[test]
+fn only_checks_whose_id_a_later_one_has_are_renamed() {
+    let output = agent(
+        r#"services { name = "a" check { id = "up" ttl = "1m" } }
+        services { name = "b" check { id = "up" ttl = "1m" } }
+        services { name = "c" check { id = "up-2" ttl = "1m" } }
+        services { name = "d" check { ttl = "1m" } }
+        services { name = "left-out" check { id = "up" args = ["/bin/true"] interval = "5s" } }
+        checks = [{ name = "service:d" ttl = "1m" }]"#,
+    );
+    let ids: Vec<&str> =
+        output.config.services.iter().map(|service| &*service.checks[0].id).collect();
+    assert_eq!(ids, ["up-3", "up", "up-2", "service:d-2"], "{}", output.yaml);
+    assert_eq!(output.notes.iter().filter(|note| note.contains("renamed")).count(), 2);
+}
