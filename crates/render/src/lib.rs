@@ -34,6 +34,7 @@ mod tests;
 mod whitespace;
 mod wrong_engine;
 mod yaml_merges;
+mod yaml_scalars;
 
 pub use dependencies::{DeniedKeys, Dependency, OWN_DATACENTER, OWN_NAMESPACE};
 pub use error::{Error, Place};

@@ -19,8 +19,6 @@ pub(crate) fn check(text: &str, options: &Options) -> Result<(), serde_saphyr::E
     options.merge_keys = MergeKeyPolicy::AsOrdinary;
     // A map may have several merges.
     options.duplicate_keys = serde_saphyr::DuplicateKeyPolicy::LastWins;
-    // A merge may override what the caller would reject.
-    options.non_finite_float_policy = serde_saphyr::NonFiniteFloatPolicy::PassThrough;
     serde_saphyr::from_multiple_with_options(text, options).map(|_: Vec<Size>| ())
 }
 

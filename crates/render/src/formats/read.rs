@@ -12,25 +12,23 @@ use serde_saphyr::{NonFiniteFloatPolicy, Spanned};
 
 use remora_model::limits;
 
+use crate::yaml_scalars;
+
 /// What the numbers and booleans of a document become.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scalars {
-    /// Numbers and booleans, but for the integers that [`is_inexact`] selects.
+    /// Numbers and booleans, but for the integers that [`is_inexact`] selects, and for
+    /// floats that are not finite.
     Typed,
     /// Their text.
     AsWritten,
 }
 
 pub(super) fn yaml(text: &str, scalars: Scalars) -> Result<Value, serde_saphyr::Error> {
-    // The parser's offsets do not count a byte order mark.
-    let text = text.trim_start_matches('\u{feff}');
-    let non_finite = match scalars {
-        Scalars::Typed => NonFiniteFloatPolicy::Reject,
-        // A commit such as `123e4567` looks like a float that is too large.
-        Scalars::AsWritten => NonFiniteFloatPolicy::PassThrough,
-    };
+    let text = &*yaml_scalars::rewrite(text, yaml_scalars::quote_wide_integer);
     let options = serde_saphyr::options! {
-        non_finite_float_policy: non_finite,
+        // The second pass restores their text.
+        non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
     };
     crate::yaml_merges::check(text, &options)?;
@@ -83,8 +81,9 @@ fn quote_inexact(json: &str) -> String {
 enum Node {
     /// A number or a boolean.
     Inferred(Value),
-    /// An integer of more than 64 bits, in any base. It keeps its text.
-    Wide,
+    /// A float that is not finite. It keeps its text, because JSON would make it null, and a commit
+    /// such as `81e4567` only looks like a float.
+    NonFinite,
     /// A string or null.
     Literal(Value),
     List(Vec<Node>),
@@ -110,10 +109,10 @@ impl<'de> DeserializeSeed<'de> for SecondPass<'_> {
                 let kept = written(span, self.text).filter(is_kept);
                 Ok(kept.map_or_else(|| value.clone(), Value::from))
             }
-            Node::Wide => {
+            Node::NonFinite => {
                 let span = Spanned::<Node>::deserialize(deserializer)?.defined.span();
                 let text = written(span, self.text).map(Value::from);
-                text.ok_or_else(|| D::Error::custom("an integer has more than 64 bits"))
+                text.ok_or_else(|| D::Error::custom("a number is not finite"))
             }
             Node::Literal(value) => Node::deserialize(deserializer).map(|_| value.clone()),
             Node::List(_) | Node::Map(_) => deserializer.deserialize_any(self),
@@ -193,16 +192,16 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Node::Inferred(number.into()))
     }
 
-    fn visit_i128<E>(self, _: i128) -> Result<Node, E> {
-        Ok(Node::Wide)
+    fn visit_i128<E>(self, number: i128) -> Result<Node, E> {
+        Ok(Node::Inferred(number.into()))
     }
 
-    fn visit_u128<E>(self, _: u128) -> Result<Node, E> {
-        Ok(Node::Wide)
+    fn visit_u128<E>(self, number: u128) -> Result<Node, E> {
+        Ok(Node::Inferred(number.into()))
     }
 
     fn visit_f64<E>(self, number: f64) -> Result<Node, E> {
-        Ok(Node::Inferred(number.into()))
+        Ok(if number.is_finite() { Node::Inferred(number.into()) } else { Node::NonFinite })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Node, A::Error> {
@@ -256,6 +255,20 @@ mod tests {
     }
 
     #[test]
+    fn a_float_that_is_not_finite_keeps_its_text() {
+        for scalar in [".inf", "-.Inf", ".nan", "81e4567"] {
+            assert_kept(scalar, Scalars::Typed);
+        }
+        assert_eq!(read("81e2", Scalars::Typed), "8100.0");
+    }
+
+    #[test]
+    fn a_standard_tag_may_have_one_exclamation_mark() {
+        let text = "é: [!str 1, &a !int '2', *a, !binary eA==, !own 3, !!str 4, '!str 5']";
+        assert_eq!(read(text, Scalars::Typed), r#"{"é":["1",2,2,"x",3,"4","!str 5"]}"#);
+    }
+
+    #[test]
     fn every_scalar_can_keep_its_text() {
         for scalar in ["0644", "1.10", "NO", "on", "1e3", "123e4567", "0x1F", "true", "80", HUGE] {
             assert_kept(scalar, Scalars::AsWritten);
@@ -271,7 +284,6 @@ mod tests {
             "z: [true, NO, 0, -1, 8080, 1.5, 0.5, 1e3, 0x1F, 18446744073709551615, !!float 5]\na:",
             "a: |\n  x\nb: !!binary eA==\n1: ~\n~: {}\n[c]: !own []\n",
             "a: 1\na: 2",
-            "a: .inf",
             "a\n---\nb",
         ] {
             let expected = serde_saphyr::from_str::<Value>(text).ok();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::granit_parser::{Event, Parser};
 use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 
 use remora_model::limits;
@@ -12,8 +11,7 @@ use remora_model::limits;
 use super::machine::Stop;
 use super::types::{ANY_MAP, DICT, Type};
 use super::value::{Key, Value};
-
-const RADIX_PREFIXES: [(&str, u32); 3] = [("0x", 16), ("0o", 8), ("0b", 2)];
+use crate::yaml_scalars;
 
 /// A document of either format. Go reads every number of JSON as a float, and maps of YAML with
 /// keys of any type.
@@ -34,42 +32,23 @@ pub(super) fn yaml(text: &str) -> Result<Value, Stop> {
         with_snippet: false,
         budget: serde_saphyr::budget! { max_recorded_anchor_events: limits::YAML_ANCHOR_EVENTS },
     };
-    let text = &quote_wide_integers(text.trim_start_matches('\u{feff}'));
+    let text = &*yaml_scalars::rewrite(text, respell);
     crate::yaml_merges::check(text, &options)?;
     let documents: Vec<Document<false>> = serde_saphyr::from_multiple_with_options(text, options)?;
     Ok(documents.into_iter().next().map_or(Value::Nil, |Document(value)| value))
 }
 
-/// Puts quotes around the integers that [`is_wide`] selects. Go keeps their text, and a visitor
-/// would get only the number.
-fn quote_wide_integers(text: &str) -> String {
-    // Few documents have such a prefix, and the others need no further parse.
-    if !RADIX_PREFIXES.iter().any(|(prefix, _)| text.contains(prefix)) {
-        return text.to_owned();
+/// Returns a spelling that the deserializer reads as Go reads this one, if they differ.
+fn respell(scalar: &str) -> Option<String> {
+    let digits = scalar.strip_prefix(['+', '-']).unwrap_or(scalar);
+    // Go falls back to a decimal float if digits such as `089` are no octal integer.
+    if digits.starts_with('0')
+        && digits.bytes().all(|byte| byte.is_ascii_digit())
+        && u64::from_str_radix(digits, 8).is_err()
+    {
+        return Some(format!("{scalar}.0"));
     }
-    let mut quoted = String::with_capacity(text.len());
-    let mut copied = 0;
-    // The deserializer reports an error of the syntax.
-    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
-        if let Event::Scalar { value, style, tag: None, .. } = event
-            && style.is_plain()
-            && is_wide(&value)
-            && let Some(range) = span.byte_range()
-        {
-            quoted.extend([&text[copied..range.start], "\"", &value, "\""]);
-            copied = range.end;
-        }
-    }
-    quoted + &text[copied..]
-}
-
-/// Returns whether a text is an integer of 65 to 128 bits that is not decimal, such as a secret key.
-fn is_wide(text: &str) -> bool {
-    RADIX_PREFIXES.into_iter().any(|(prefix, radix)| {
-        let digits = text.trim_start_matches(['+', '-']).strip_prefix(prefix);
-        let number = digits.and_then(|it| u128::from_str_radix(&it.replace('_', ""), radix).ok());
-        number.is_some_and(|number| u64::try_from(number).is_err())
-    })
+    yaml_scalars::quote_wide_integer(scalar)
 }
 
 impl<'de, const IS_JSON: bool> Deserialize<'de> for Document<IS_JSON> {

@@ -154,3 +154,23 @@ fn parse_yaml_keeps_the_text_of_a_wide_hexadecimal_integer() {
     let outcome = rendered(&World::new(), &source, &syntax()).outcome;
     assert_eq!(outcome, Outcome::Text(expected.into()));
 }
+
+#[test]
+fn parse_yaml_infers_the_types_of_leading_zeros_and_short_tags() {
+    for (scalar, expected) in [
+        ("089", "float64 89"),
+        ("-09", "float64 -9"),
+        ("017", "int 15"),
+        ("'089'", "string 089"),
+        ("089 a", "string 089 a"),
+        ("!str 089", "string 089"),
+        ("! 089", "string 089"),
+        ("!int '7'", "int 7"),
+        ("!own 7", "int 7"),
+    ] {
+        let source =
+            format!(r#"{{{{ $v := parseYAML `{scalar}` }}}}{{{{ printf "%T %v" $v $v }}}}"#);
+        let outcome = rendered(&World::new(), &source, &syntax()).outcome;
+        assert_eq!(outcome, Outcome::Text(expected.into()), "{scalar}");
+    }
+}
