@@ -100,9 +100,11 @@ impl Agent {
                         tracing::info!("stopping");
                         return Ok(Stop::Signal);
                     }
+                    self.unit_state.reloading();
                     if signals.or(self.reload_for_signal(source)).await.is_none() {
                         return Ok(Stop::Signal);
                     }
+                    self.unit_state.reloaded();
                 }
                 () = files_changed(watch.as_mut()) => {
                     if signals.or(self.reload(source)).await.is_none() {

@@ -1,9 +1,10 @@
-//! Reports the agent's state to a service manager: readiness, a status line, and the stop.
+//! Reports the agent's state to a service manager: readiness, a status line, reloads and the stop.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::sleep;
 
 use remora_lifecycle::{Level, TaskContext};
@@ -47,6 +48,24 @@ impl UnitState {
     pub(super) fn app_started(&self) {
         let mut phase = self.0.lock();
         *phase = Phase::AwaitingChecks.max(*phase);
+    }
+
+    /// With `Type=notify-reload`, systemd waits for this after its SIGHUP, and then for `READY=1`.
+    pub(super) fn reloading(&self) {
+        let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
+        self.notify_if_ready(&format!("RELOADING=1\nMONOTONIC_USEC={}", now.as_micros()));
+    }
+
+    pub(super) fn reloaded(&self) {
+        self.notify_if_ready("READY=1");
+    }
+
+    /// A reload must not make a unit ready that is starting or stopping.
+    fn notify_if_ready(&self, message: &str) {
+        let phase = self.0.lock();
+        if *phase == Phase::Ready {
+            service_manager::notify(message, None);
+        }
     }
 
     pub(super) fn stopping(&self) {

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-use remora_testkit::{Agent, AgentSpec};
+use remora_testkit::{Agent, AgentSpec, eventually};
 
 /// Returns the notifications up to the first that contains `text`.
 fn receive_until(socket: &UnixDatagram, text: &str) -> String {
@@ -36,6 +36,8 @@ fn a_unit_is_ready_only_with_its_cluster_and_a_healthy_app() {
     assert!(!receive_until(&socket, "STATUS=starting: ").contains("READY"));
     let _server = Agent::start(server);
     assert!(receive_until(&socket, "STATUS=edge; leader: server").contains("READY=1"));
+    edge.signal("-HUP");
+    assert!(receive_until(&socket, "READY=1").contains("RELOADING=1\nMONOTONIC_USEC="));
     assert!(edge.stop().success());
     receive_until(&socket, "STOPPING=1");
 
@@ -45,4 +47,26 @@ fn a_unit_is_ready_only_with_its_cluster_and_a_healthy_app() {
     receive_until(&socket, "READY=1");
     app.stop();
     receive_until(&socket, "STOPPING=1");
+}
+
+#[test]
+fn a_reload_does_not_make_a_starting_unit_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    let before = format!("export NOTIFY_SOCKET={}", path.display());
+    let spec = AgentSpec { before, ..AgentSpec::server("server") }
+        .with("services: [{ name: web, checks: [{ id: up, ttl: 1h }] }]")
+        .with("run: { command: [sh, -c, \"trap '' HUP; exec sleep infinity\"] }");
+    let mut agent = Agent::launch(spec);
+    receive_until(&socket, "a check of the app is critical");
+    agent.signal("-HUP");
+    eventually("the config is reloaded", Duration::from_secs(60), || {
+        let log = agent.log();
+        if log.contains("config reloaded") { Ok(()) } else { Err(log) }
+    });
+    agent.stop();
+    let sent = receive_until(&socket, "STOPPING=1");
+    assert!(!sent.contains("READY") && !sent.contains("RELOADING"), "{sent}");
 }
