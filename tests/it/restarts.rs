@@ -412,6 +412,25 @@ fn a_signal_waits_until_the_app_is_healthy() {
 }
 
 #[test]
+fn a_signal_waits_until_an_app_without_a_check_has_a_handler() {
+    let server = Agent::start(AgentSpec::server("server"));
+    put(&server, "app/mode", "one");
+    let options = ["--env", "app/", "--on-change", "hup"];
+    let script = format!("echo starting; until [ -e ready ]; do sleep 0.1; done; {}", APP[2]);
+    let control = RunProcess::start(&server, "", &options, &APP);
+    control.wait_for_output("one\n");
+    let slow = RunProcess::start(&server, "", &options, &["sh", "-c", &script]);
+    slow.wait_for_output("starting\n");
+    // An app with a handler gets two signals, so the other has had time for one.
+    for (mode, signals) in [("two", "hup\n"), ("three", "hup\nhup\n")] {
+        put(&server, "app/mode", mode);
+        control.wait_for_output(signals);
+    }
+    fs::write(slow.path("ready"), "").unwrap();
+    slow.wait_for_output("hup\n");
+}
+
+#[test]
 fn the_command_of_a_watch_is_stopped_when_the_watch_is_killed() {
     let server = Agent::start(AgentSpec::server("server"));
     let address = server.spec.loopback.http().to_string();

@@ -67,6 +67,22 @@ impl Foreground {
         self.running.as_ref().is_some_and(|(tree, _)| tree.has_leftovers())
     }
 
+    /// Returns whether the command neither handles, ignores nor blocks a signal. Returns false if
+    /// `/proc` does not say.
+    pub(super) fn lacks_handler(&self, signal: Signal) -> bool {
+        let Some((tree, _)) = &self.running else { return false };
+        let Ok(status) = std::fs::read_to_string(format!("/proc/{}/status", tree.pid())) else {
+            return false;
+        };
+        let masks = status.lines().filter_map(|line| match line.split_once(':')? {
+            ("SigCgt" | "SigIgn" | "SigBlk", mask) => u128::from_str_radix(mask.trim(), 16).ok(),
+            _ => None,
+        });
+        masks
+            .reduce(|all, mask| all | mask)
+            .is_some_and(|all| (all >> (signal.number() - 1)) & 1 == 0)
+    }
+
     pub(super) fn send_signal(&self, signal: Signal) {
         if let Some((tree, role)) = &self.running
             && (*role == Role::App || JOB_CONTROL.contains(&signal))

@@ -22,6 +22,10 @@ use super::supervisor::Supervisor;
 /// `wait_timeout` is. An app that never becomes healthy must not block changes for ever.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
+/// How long after its start an app may take to install a signal handler. Some never show one: an
+/// init such as tini uses `sigwait`, and other apps are meant to exit.
+const MAX_HANDLER_WAIT: Duration = Duration::from_secs(30);
+
 type Resuming = Fuse<BoxFuture<'static, ()>>;
 
 /// The supervisor's reaction to changes.
@@ -95,7 +99,11 @@ impl<'a, 's> Reaction<'a, 's> {
 
     fn signal(&mut self, signal: Signal) {
         // An app that is still starting has no handler yet, and the signal would end it.
-        if self.started.elapsed() < self.max_wait && !self.app.listing.is_healthy() {
+        // Health alone does not show that: an app may have no check, or its predecessor's result.
+        let age = self.started.elapsed();
+        let is_starting = !self.app.listing.is_healthy()
+            || (age < MAX_HANDLER_WAIT && self.app.foreground.lacks_handler(signal));
+        if is_starting && age < self.max_wait {
             return self.changes.postpone();
         }
         // Variables that cannot be built do not hold back the signal for a file.
