@@ -100,7 +100,8 @@ impl ExecEnv {
         for (pattern, place) in &self.denylist {
             names.retain(|name| !may_match(pattern, name));
             if self.allowlist.is_empty() {
-                let reason = "hides all inherited variables: list those that the app needs in `run.pass_env`";
+                let reason =
+                    "hides all inherited variables: list the needed ones in `run.pass_env`";
                 notes.push(place.note(reason));
             } else if pattern.contains(WILDCARDS) {
                 notes.push(place.note(format!("`run.pass_env` omits what {pattern:?} may match")));
