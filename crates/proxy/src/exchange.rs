@@ -345,7 +345,11 @@ impl<'x> Exchange<'x> {
                 }
                 Poll::Ready(frame)
             };
-            attempt.download.poll(cx, next_frame, this.client).map_err(|error| match error {
+            let poll = attempt.download.poll(cx, next_frame, this.client);
+            if attempt.download.waits_for_receiver {
+                attempt.instance.peer().read_ahead(cx);
+            }
+            poll.map_err(|error| match error {
                 TransferError::Sender(cause) => Stop::Instance(cause),
                 TransferError::Receiver(cause) => Stop::Client(cause),
             })
@@ -410,6 +414,9 @@ impl<'x> Exchange<'x> {
             };
             let Poll::Ready(result) = attempt.upload.poll(cx, next_frame, attempt.instance.peer())
             else {
+                if attempt.upload.waits_for_receiver {
+                    client.read_ahead(cx);
+                }
                 return Ok(());
             };
             attempt.upload_state = match result {

@@ -88,6 +88,9 @@ pub(crate) trait Peer {
     /// Reads the next frame of the peer's body. Must not be called after the last one.
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, Break>>;
 
+    /// Prepares for a pause in the calls of [`Peer::poll_frame`], during which the peer goes on sending.
+    fn read_ahead(&mut self, _: &mut Context<'_>) {}
+
     /// Waits until [`Peer::push`] may be called.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>>;
 

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
@@ -16,10 +16,14 @@ use crate::upstream::Upstream;
 use crate::upstream::http2::Lease;
 
 const UNSENDABLE: Break = Break::Malformed("HTTP/2 cannot carry its header fields");
+/// The most that one frame takes from the data that was read ahead: HTTP/2's default size of a frame.
+const MAX_JOINED: usize = 16 * 1024;
 
 pub(crate) struct Http2Peer {
     sending: Sending,
     receiving: Receiving,
+    /// Data that was read ahead. It still takes its part of the stream's window.
+    unread: BytesMut,
     /// The frame that waits for the peer's flow-control window.
     queued: Option<Frame>,
     /// Counts the stream to an instance until it has ended.
@@ -42,9 +46,12 @@ enum Receiving {
 }
 
 impl Http2Peer {
+    fn new(sending: Sending, receiving: Receiving, lease: Option<Lease>) -> Http2Peer {
+        Http2Peer { sending, receiving, unread: BytesMut::new(), queued: None, lease }
+    }
+
     pub(crate) fn of_client(body: RecvStream, responder: SendResponse<Bytes>) -> Http2Peer {
-        let sending = Sending::Head(responder);
-        Http2Peer { sending, receiving: Receiving::Body(body), queued: None, lease: None }
+        Http2Peer::new(Sending::Head(responder), Receiving::Body(body), None)
     }
 
     /// Opens a stream with the head of the request.
@@ -60,7 +67,7 @@ impl Http2Peer {
             Ok((response, body)) => (Sending::Body(body), Receiving::Head(response)),
             Err(error) => (Sending::Unopened, Receiving::Failed(Break::Failed(error.to_string()))),
         };
-        Ok(Http2Peer { sending, receiving, queued: None, lease: Some(lease) })
+        Ok(Http2Peer::new(sending, receiving, Some(lease)))
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -69,7 +76,8 @@ impl Http2Peer {
 
     /// Returns whether frames of the peer's body are still to be read.
     pub(crate) fn has_frames(&self) -> bool {
-        matches!(&self.receiving, Receiving::Body(body) if !body.is_end_stream())
+        !self.unread.is_empty()
+            || matches!(&self.receiving, Receiving::Body(body) if !body.is_end_stream())
     }
 
     pub(crate) fn reset(&mut self, code: Reason) {
@@ -130,11 +138,17 @@ impl Peer for Http2Peer {
         let Receiving::Body(body) = &mut self.receiving else {
             return Poll::Ready(Err(self.failure()));
         };
-        let frame = match ready!(body.poll_data(cx)).transpose()? {
+        let data = match self.unread.len() {
+            0 => ready!(body.poll_data(cx)).transpose()?,
+            // A stream may be idle for long after this, and must not keep the buffer.
+            ..=MAX_JOINED => Some(std::mem::take(&mut self.unread).freeze()),
+            _ => Some(self.unread.split_to(MAX_JOINED).freeze()),
+        };
+        let frame = match data {
             Some(data) => {
                 // The peer may send as much again: the reader takes one piece at a time.
                 let _ = body.flow_control().release_capacity(data.len());
-                if body.is_end_stream() { Frame::Last(data) } else { Frame::Data(data) }
+                if self.has_frames() { Frame::Data(data) } else { Frame::Last(data) }
             }
             None => match ready!(body.poll_trailers(cx))? {
                 Some(trailers) => Frame::Trailers(Trailers::from_http2(trailers)),
@@ -142,6 +156,16 @@ impl Peer for Http2Peer {
             },
         };
         Poll::Ready(Ok(frame))
+    }
+
+    /// h2 keeps each unread frame apart, and closes the whole connection if small ones take too much
+    /// memory. Joined, they take no more than the stream's window.
+    fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        let Receiving::Body(body) = &mut self.receiving else { return };
+        // h2 reports the end of the data, or an error, again at the next call.
+        while let Poll::Ready(Some(Ok(data))) = body.poll_data(cx) {
+            self.unread.extend_from_slice(&data);
+        }
     }
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Break>> {

@@ -329,3 +329,84 @@ async fn concurrent_uploads_share_a_small_window() {
     });
     assert_eq!(futures::future::join_all(uploads).await, ["500000"; 40]);
 }
+
+/// The messages of a stream in [`a_stalled_stream_of_small_messages_loses_nothing_and_is_joined`].
+const SMALL_MESSAGES: usize = 2_000;
+
+/// Sends one frame for each message, as a stream of gRPC does.
+fn send_small_messages(mut stream: h2::SendStream<Bytes>) {
+    for number in 0..SMALL_MESSAGES {
+        stream.send_data(format!("{number:07}").into(), false).unwrap();
+    }
+    stream.send_trailers(HeaderMap::new()).unwrap();
+}
+
+/// Reads the messages, and returns the number of frames in which they have arrived.
+async fn read_small_messages(mut body: h2::RecvStream) -> usize {
+    let (mut text, mut frames) = (Vec::new(), 0);
+    while let Some(data) = soon(body.data()).await {
+        text.extend_from_slice(&data.unwrap());
+        frames += 1;
+    }
+    let expected: String = (0..SMALL_MESSAGES).map(|number| format!("{number:07}")).collect();
+    assert_eq!(text, expected.as_bytes());
+    assert!(soon(body.trailers()).await.unwrap().is_some());
+    frames
+}
+
+/// Frames that the proxy leaves with h2 count against a budget of the connection, which calls share.
+#[tokio::test]
+async fn a_stalled_stream_of_small_messages_loses_nothing_and_is_joined() {
+    let (instance_ends, mut connections) = tokio::sync::mpsc::unbounded_channel();
+    let app = App::tcp("one", move |stream| {
+        let instance_ends = instance_ends.clone();
+        async move { instance_ends.send(stream).unwrap() }
+    })
+    .await;
+    let harness = Harness::with(upstream(Protocol::Http), &[&app]).await;
+    harness.wait_for_instances(1).await;
+    // Neither end takes any data at first.
+    let stream = TcpStream::connect(harness.addr).await.unwrap();
+    let handshake = h2::client::Builder::new().initial_window_size(0).handshake::<_, Bytes>(stream);
+    let (mut client, mut to_proxy) = handshake.await.unwrap();
+    let request = Request::post("http://api/a.B/C").header("content-type", "application/grpc");
+    let (response, upload) = client.send_request(request.body(()).unwrap(), false).unwrap();
+    send_small_messages(upload);
+    let mut client_pings = to_proxy.ping_pong().unwrap();
+
+    let (open_windows, windows_opened) = tokio::sync::watch::channel(false);
+    let mut opened = windows_opened.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = &mut to_proxy => return,
+            _ = opened.changed() => to_proxy.set_initial_window_size(65_535).unwrap(),
+        }
+        _ = to_proxy.await;
+    });
+    let stream = soon(connections.recv()).await.unwrap();
+    let handshake = h2::server::Builder::new().initial_window_size(0).handshake::<_, Bytes>(stream);
+    let mut from_proxy = handshake.await.unwrap();
+    let (request, mut responder) = soon(from_proxy.accept()).await.unwrap().unwrap();
+    send_small_messages(responder.send_response(Response::new(()), false).unwrap());
+    let mut instance_pings = from_proxy.ping_pong().unwrap();
+    let mut opened = windows_opened;
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = from_proxy.accept() => return,
+            _ = opened.changed() => from_proxy.set_initial_window_size(65_535).unwrap(),
+        }
+        from_proxy.accept().await;
+    });
+
+    let response = soon(response).await.unwrap();
+    // The first ping may overtake the last frames.
+    for _ in 0..3 {
+        soon(client_pings.ping(h2::Ping::opaque())).await.unwrap();
+        soon(instance_pings.ping(h2::Ping::opaque())).await.unwrap();
+    }
+    open_windows.send(true).unwrap();
+    for body in [request.into_body(), response.into_body()] {
+        let frames = read_small_messages(body).await;
+        assert!(frames < SMALL_MESSAGES / 10, "{frames} frames");
+    }
+}
