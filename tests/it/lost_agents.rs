@@ -48,7 +48,7 @@ fn the_instance_of_a_lost_agent_is_tried_until_its_address_is_taken() {
 }
 
 #[test]
-fn an_app_that_restarts_while_its_agent_is_lost_gets_calls_again() {
+fn a_lost_agents_port_gets_no_calls_once_it_has_refused_one() {
     let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
     let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
     let ip = spec.loopback.0;
@@ -60,8 +60,11 @@ fn an_app_that_restarts_while_its_agent_is_lost_gets_calls_again() {
     callee.kill();
     caller.wait_for_log("tries those whose agents are lost");
     assert_eq!(call(), 502);
-    let _app = App::start("db", ip, 8080);
-    assert_eq!(call(), 200);
+    let _stranger = App::start("mail", ip, 8080);
+    assert_eq!(call(), 503);
+    assert_eq!(caller.client().get("/status").unwrap().json()["upstreams"][0]["state"], "ejected");
+    callee.launch_again();
+    wait_until("the agent vouches for the port again", || call() == 200);
 }
 
 #[test]

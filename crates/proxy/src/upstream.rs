@@ -264,6 +264,11 @@ impl Upstream {
             let (service, instance) = (&self.label, target.address());
             tracing::debug!(%service, %instance, %reason, "cannot connect");
             self.meter.connect_failures.inc();
+            if *kind == ConnectErrorKind::Refused
+                && *self.set.eligibility.lock() == Eligibility::AgentLost
+            {
+                target.departure.refute();
+            }
             match kind {
                 ConnectErrorKind::Local => {}
                 // The caller offers HTTP/2 next.

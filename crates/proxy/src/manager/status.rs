@@ -13,6 +13,8 @@ use crate::message::failure::Failure;
 use crate::upstream::traffic::Traffic;
 use crate::upstream::{Upstream, suspects};
 
+const REFUTED: &str = "it has refused a connection, and gets no calls until its agent is back";
+
 fn recent(summary: RecentSummary) -> Recent {
     let RecentSummary { rate, failed, unserved: _, p50, p99 } = summary;
     Recent {
@@ -86,7 +88,7 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
     let rows = targets.into_iter().map(|(priority, target)| {
         let until = target.health.ejected_until(now);
         let state = match priority {
-            _ if target.health.is_out(now) => "ejected",
+            _ if target.health.is_out(now) || target.departure.is_refuted() => "ejected",
             _ if target.load.silence.is_suspect() => "suspect",
             0 => "ok",
             _ => "fallback",
@@ -101,6 +103,7 @@ pub(crate) fn instances(listen: &Listen, upstream: &Upstream) -> Vec<UpstreamIns
             refusals: target.meter.series.counts.refusals.get(),
             ejections: target.meter.series.counts.ejections.get(),
             reason: match state {
+                _ if target.departure.is_refuted() => REFUTED.to_owned(),
                 "suspect" => suspects::REASON.to_owned(),
                 _ => target.reason(),
             },

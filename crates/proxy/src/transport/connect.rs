@@ -81,6 +81,8 @@ pub(crate) struct ConnectError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ConnectErrorKind {
     Unreachable,
+    /// Nothing listens at the instance's address.
+    Refused,
     /// This host has run out of descriptors or memory, which is no fault of the instance.
     Local,
     /// The instance supports none of the protocols that ALPN has offered.
@@ -98,6 +100,7 @@ impl ConnectError {
             (Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM), _) => {
                 ConnectErrorKind::Local
             }
+            (Some(Errno::CONNREFUSED), _) => ConnectErrorKind::Refused,
             (_, Some(TlsError::AlertReceived(AlertDescription::NoApplicationProtocol))) => {
                 ConnectErrorKind::NoProtocol
             }

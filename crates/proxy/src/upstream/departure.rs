@@ -27,6 +27,7 @@ pub(crate) struct Departure {
     has_begun: AtomicBool,
     /// Its connections were opened although nobody could vouch for it, and nobody has since.
     is_guess: AtomicBool,
+    is_refuted: AtomicBool,
     deadline: watch::Sender<Option<Instant>>,
 }
 
@@ -41,6 +42,17 @@ impl Departure {
 
     pub(crate) fn set_guess(&self, is_guess: bool) {
         self.is_guess.store(is_guess, Ordering::Relaxed);
+        self.is_refuted.fetch_and(is_guess, Ordering::Relaxed);
+    }
+
+    /// Records that the app has ended with its agent. No check would tell whether what listens at its
+    /// address next is the same app, so it gets no calls until its agent is back.
+    pub(crate) fn refute(&self) {
+        self.is_refuted.store(self.is_guess(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_refuted(&self) -> bool {
+        self.is_refuted.load(Ordering::Relaxed)
     }
 
     /// Returns once the deadline has passed. It may be set or withdrawn meanwhile.

@@ -271,7 +271,8 @@ impl Choice {
         self.preference.key.is_some() || self.pinned.is_some() || !self.tried.is_empty()
     }
 
+    /// Returns whether it is worth trying a target. One that is refuted counts as tried.
     pub(crate) fn is_untried(&self, target: &Arc<EndpointTarget>) -> bool {
-        !self.tried.iter().any(|tried| Arc::ptr_eq(tried, target))
+        !target.departure.is_refuted() && !self.tried.iter().any(|tried| Arc::ptr_eq(tried, target))
     }
 }
