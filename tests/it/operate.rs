@@ -359,8 +359,9 @@ fn a_revoked_agent_is_cut_off_whether_it_is_an_edge_or_a_server() {
 
     let victim = (cluster.leader() + 1) % 3;
     let name = &cluster.servers[victim].spec.name;
-    let revoked = run_ok(leader, &["revoke", name]);
-    assert!(revoked.contains(&format!("revoked {name}")), "{revoked}");
+    // It is revoked all the same, but has the token that the servers share.
+    let error = refused(leader, &["revoke", name]);
+    assert!(error.contains("join-token retire") && error.contains("--keep-token"), "{error}");
     let client = leader.client();
     eventually("two vote", TIMEOUT, || match status(&client)? {
         status if status["voters"].as_array().map_or(0, Vec::len) == 2 => Ok(()),

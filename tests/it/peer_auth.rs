@@ -127,7 +127,11 @@ fn a_revoked_edge_is_disconnected_and_cannot_rejoin_without_a_valid_token() {
         });
     };
     wait_for_report(&edge, "not rejoined the cluster");
-    wait_for_report(&edge, "The cluster refuses this agent");
+    eventually("the refusal is no outage", TIMEOUT, || {
+        let report = edge.client().get("/status/problems")?.json();
+        let is_refused = report["headline"] == "The cluster refuses this agent";
+        if is_refused { Ok(()) } else { Err(report.to_string()) }
+    });
     // An agent that knows only the retired bootstrap key doesn't trust this cluster any more.
     let late = Agent::launch(AgentSpec::edge("late", join));
     wait_for_report(&late, "do not chain to the trusted CA");

@@ -72,10 +72,12 @@ fn send(world: &mut World, host: usize, step: Step) -> Response {
     let Some(cluster) = world.hosts[host].cluster().cloned() else { return response };
     let slot = response.clone();
     world.hosts[host].spawn(async move {
+        // A server that has lost its disk to a fault still has the shared token.
+        let keep_token = true;
         let request = match step {
-            Step::Begin => cluster.begin_rotation(None, false),
-            Step::Finish => cluster.finish_rotation(false, false),
-            Step::ForceFinish => cluster.finish_rotation(true, false),
+            Step::Begin => cluster.begin_rotation(None, keep_token),
+            Step::Finish => cluster.finish_rotation(false, keep_token),
+            Step::ForceFinish => cluster.finish_rotation(true, keep_token),
         };
         let result = tokio::time::timeout(STEP_TIMEOUT, request).await;
         if let Ok(result) = result {

@@ -205,7 +205,7 @@ fn a_pod_does_not_take_the_node_of_a_host() {
     Agent::start(host).kill();
     let pod = setup.sidecar(&setup.jwt(SAME), SAME);
     pod.wait_for_log("give each agent its own");
-    setup.remora("revoke p.shop");
+    setup.remora("revoke p.shop --keep-token");
     pod.wait_for_log("revoke --undo p.shop");
     setup.remora("revoke --undo p.shop");
     pod.wait_ready();

@@ -247,7 +247,8 @@ async fn an_agent_is_revoked_by_name() {
         panic!("the agent is not admitted");
     };
     let (status, response) = harness.ask("POST", "/admin/revoke/E1", "").await;
-    assert_eq!((status, response), (200, json!({"revoked": id.0, "excluded": true})));
+    let expected = json!({"revoked": id.0, "excluded": true, "join_token": edge.id().to_string()});
+    assert_eq!((status, response), (200, expected));
     assert!(harness.cluster.snapshot().member(id).is_none());
     for unknown in [id.0.to_string(), "no%20name".to_owned()] {
         assert_eq!(harness.ask("POST", &format!("/admin/revoke/{unknown}"), "").await.0, 404);
@@ -266,7 +267,7 @@ async fn a_name_without_an_agent_is_excluded_and_listed() {
     // As `force-leave --prune` does.
     harness.cluster.propose(Command::RemoveMember(id)).await.expect("an outcome");
     let response = harness.ask("POST", "/admin/revoke/E1", "").await;
-    assert_eq!(response, (200, json!({"revoked": 0, "excluded": true})));
+    assert_eq!(response, (200, json!({"revoked": 0, "excluded": true, "join_token": null})));
     assert!(matches!(harness.admit("e1", 61, older).await, Outcome::Refused(_)));
     let list = async || harness.ask("GET", "/admin/exclusions", "").await.1;
     assert_eq!(list().await, json!([{"name": "e1", "member": false}]));

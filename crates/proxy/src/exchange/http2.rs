@@ -141,7 +141,7 @@ impl Peer for Http2Peer {
         let data = match self.unread.len() {
             0 => ready!(body.poll_data(cx)).transpose()?,
             // A stream may be idle for long after this, and must not keep the buffer.
-            ..=MAX_JOINED => Some(std::mem::take(&mut self.unread).freeze()),
+            1..=MAX_JOINED => Some(std::mem::take(&mut self.unread).freeze()),
             _ => Some(self.unread.split_to(MAX_JOINED).freeze()),
         };
         let frame = match data {

@@ -357,7 +357,7 @@ async fn read_small_messages(mut body: h2::RecvStream) -> usize {
 /// Frames that the proxy leaves with h2 count against a budget of the connection, which calls share.
 #[tokio::test]
 async fn a_stalled_stream_of_small_messages_loses_nothing_and_is_joined() {
-    let (instance_ends, mut connections) = tokio::sync::mpsc::unbounded_channel();
+    let (instance_ends, mut connections) = mpsc::unbounded_channel();
     let app = App::tcp("one", move |stream| {
         let instance_ends = instance_ends.clone();
         async move { instance_ends.send(stream).unwrap() }
@@ -374,7 +374,7 @@ async fn a_stalled_stream_of_small_messages_loses_nothing_and_is_joined() {
     send_small_messages(upload);
     let mut client_pings = to_proxy.ping_pong().unwrap();
 
-    let (open_windows, windows_opened) = tokio::sync::watch::channel(false);
+    let (open_windows, windows_opened) = watch::channel(false);
     let mut opened = windows_opened.clone();
     tokio::spawn(async move {
         tokio::select! {
