@@ -15,7 +15,7 @@ WRITE = 'service "web" { policy = "write" }'
 
 def add_edge(site: Site) -> Host:
     edge = site.add_host("web1")
-    site.run("remora app web --service web:8080")
+    site.run("remora app web:8080")
     site.install(edge, "app-web")
     return edge
 
