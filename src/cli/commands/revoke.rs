@@ -46,9 +46,9 @@ pub(super) async fn run(args: &Args) -> Result {
     // The token is not retired here: the other hosts of an app may need it to start.
     match response.join_token.as_ref().filter(|_| !args.keep_token) {
         Some(token) => Err(anyhow!(
-            "the host of {node} can still join under another name, with the join token {token}. Give \
-             other hosts that use it a new one, and run `remora join-token retire {token}`. If that \
-             host is trusted or destroyed, add --keep-token"
+            "{node} is revoked, but its host can join under another name, with the join token {token}. \
+             Give other hosts that use it a new one, and run `remora join-token retire {token}`. For a \
+             host that is trusted or destroyed, --keep-token makes this command succeed"
         )
         .into()),
         None => Ok(()),

@@ -23,7 +23,11 @@ pub(super) fn exclude(change_set: &mut ChangeSet<'_>, id: NodeId) -> Decision {
     let is_server = member.role == Role::Server;
     put(change_set, member.name.folded(), is_server.then_some(id));
     if !is_server {
-        join_tokens::mark_left_behind(change_set, member);
+        join_tokens::mark_left_behind(
+            change_set,
+            &member.name.folded(),
+            base.tokens_on_host(member),
+        );
         return members::remove(change_set, id);
     }
     // A server has to leave Raft before it is removed.
@@ -56,8 +60,14 @@ fn put(change_set: &mut ChangeSet<'_>, name: Folded, server: Option<NodeId>) {
 }
 
 pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
-    if change_set.state().is_excluded(name) {
-        change_set.push(Change::Name(NameChange::Exclusion(name.clone(), None)));
+    let Some(row) = change_set.state().names.exclusions.get(name).copied() else {
+        return Outcome::Done;
+    };
+    change_set.push(Change::Name(NameChange::Exclusion(name.clone(), None)));
+    // The row may be the only trace of a removal below `Feature::ServerTokens`.
+    let base = change_set.base();
+    if row.server.is_some_and(|id| base.member(id).is_none()) {
+        join_tokens::mark_left_behind(change_set, name, base.shared_token());
     }
     Outcome::Done
 }
@@ -79,6 +89,7 @@ impl State {
             self.names.member_tokens.iter().any(|(id, own)| *own == token && *id != agent.id)
         };
         self.tokens_on_host(agent)
+            .filter_map(|id| self.token(id))
             .filter(|row| !self.names.token_servers.contains_key(&row.def.id))
             .find(|row| !row.is_spent(self.stamp) || has_other_agents(row.def.id))
             .map(|row| row.def.id)
@@ -100,9 +111,9 @@ impl State {
 
     /// Returns the join tokens that an agent's host may hold. Any server may have the shared one: the
     /// first has not joined, and the token that another was given may never have been installed.
-    pub(super) fn tokens_on_host(&self, agent: &Member) -> impl Iterator<Item = &TokenRow> {
+    pub(super) fn tokens_on_host(&self, agent: &Member) -> impl Iterator<Item = TokenId> {
         let shared = self.shared_token().filter(|_| agent.role == Role::Server);
-        self.token_of(agent.id).into_iter().chain(shared).filter_map(|id| self.token(id))
+        self.token_of(agent.id).into_iter().chain(shared)
     }
 
     /// Returns the server token of `remora join-token --offline`, unless that is retired.

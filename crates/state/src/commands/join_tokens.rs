@@ -149,7 +149,7 @@ pub(super) fn put_named(
 pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
     let base = change_set.base();
     let Some(server) = base.member(id).filter(|member| member.role == Role::Server) else { return };
-    mark_left_behind(change_set, server);
+    mark_left_behind(change_set, &server.name.folded(), base.tokens_on_host(server));
     // A shared offline token is never spent, so a return with it needs no row.
     let token = base.token_of(id).and_then(|token| base.token(token));
     let Some(token) = token.filter(|row| !row.is_shared_offline()) else { return };
@@ -168,12 +168,15 @@ pub(super) fn remember_server(change_set: &mut ChangeSet<'_>, id: NodeId) {
 
 /// Marks the tokens with which the host of a removed agent could join as a server. The mark is on the
 /// token, because nothing that happens to the agent's name takes the token from its host.
-pub(super) fn mark_left_behind(change_set: &mut ChangeSet<'_>, agent: &Member) {
+pub(super) fn mark_left_behind(
+    change_set: &mut ChangeSet<'_>,
+    agent: &Folded,
+    tokens: impl IntoIterator<Item = TokenId>,
+) {
     let base = change_set.base();
-    if base.supports(Feature::ServerTokens) {
-        for token in base.tokens_on_host(agent).filter(|row| base.admits_any_server(row)) {
-            let mark = NameChange::TokenLeftBehind(token.def.id, agent.name.folded());
-            change_set.push(Change::Name(mark));
+    for id in tokens.into_iter().filter(|_| base.supports(Feature::ServerTokens)) {
+        if base.token(id).is_some_and(|row| base.admits_any_server(row)) {
+            change_set.push(Change::Name(NameChange::TokenLeftBehind(id, agent.clone())));
         }
     }
 }
@@ -198,8 +201,10 @@ pub(super) fn forget_former_servers(change_set: &mut ChangeSet<'_>) {
 /// Forgets the token of the removed server whose name another server gets.
 pub(super) fn forget_former_server(change_set: &mut ChangeSet<'_>, admission: &Admission) {
     let name = admission.name.folded();
-    if admission.role == Role::Server && change_set.base().names.former_servers.contains_key(&name)
-    {
+    let former = change_set.base().names.former_servers.get(&name);
+    if let Some((_, token)) = former.filter(|_| admission.role == Role::Server) {
+        // The row may be the only trace of a removal below `Feature::ServerTokens`.
+        mark_left_behind(change_set, &name, [*token]);
         change_set.push(Change::Name(NameChange::FormerServer(name, None)));
     }
 }

@@ -204,6 +204,24 @@ fn nothing_that_happens_to_a_name_hides_the_shared_token_of_its_former_host() {
 }
 
 #[test]
+fn the_end_of_an_exclusion_hides_no_removal_from_before_the_marks() {
+    let name = Folded::new("n2");
+    for is_removed in [true, false] {
+        let mut store = TestStore::founded();
+        assert!(joins(&mut store, "n2", Role::Server, 1));
+        let exclusion = NameCommand::Exclude(id_of(&store, "n2"));
+        run(&mut store, Command::Name(exclusion));
+        if is_removed {
+            lose(&mut store, "n2");
+        }
+        store.state.names.tokens_left_behind.clear();
+        run(&mut store, Command::Name(NameCommand::Readmit(name.clone())));
+        let expected = is_removed.then_some((&name, TokenId(1)));
+        assert_eq!(store.state.server_token_left_behind(), expected);
+    }
+}
+
+#[test]
 fn a_successor_keeps_its_own_token_through_a_rotation() {
     // The old server is removed by `force-leave`, or only when its successor asks for the name.
     for is_removed_first in [true, false] {
