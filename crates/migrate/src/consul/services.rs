@@ -59,6 +59,7 @@ pub(super) fn translate(settings: &mut Settings, config: &mut Config) {
     let mut valid = Vec::new();
     for mut service in services {
         redact(settings, &service.place, &format!("{:?}", service.def.id), &mut service.checks);
+        rename_duplicate_checks(settings, slice::from_mut(&mut service), &mut []);
         match check_service(&service, allows_scripts) {
             Ok(()) => valid.push(service),
             Err(reason) => {
@@ -109,7 +110,12 @@ fn rename_duplicate_checks(
             number += 1;
         }
         check.id = format!("{id}-{number}").into();
-        settings.note(place, format!("another check has the id {id:?}: renamed to {:?}", check.id));
+        let is_reported = matches!(check.kind, CheckKind::Ttl { .. });
+        let advice = if is_reported { ", to which its app must report" } else { "" };
+        settings.note(
+            place,
+            format!("another check has the id {id:?}: renamed to {:?}{advice}", check.id),
+        );
     }
 }
 

@@ -194,3 +194,17 @@ fn only_checks_whose_id_a_later_one_has_are_renamed() {
     assert_eq!(ids, ["up-3", "up", "up-2", "service:d-2"], "{}", output.yaml);
     assert_eq!(output.notes.iter().filter(|note| note.contains("renamed")).count(), 2);
 }
+
+#[test]
+fn a_service_with_two_checks_of_one_id_is_not_left_out() {
+    let output = agent(
+        r#"services { name = "a" checks = [{ id = "up" ttl = "1m" }, { id = "up" ttl = "2m" }] }"#,
+    );
+    let ids: Vec<&str> = output.config.services[0].checks.iter().map(|check| &*check.id).collect();
+    assert_eq!(ids, ["up-2", "up"]);
+    assert!(
+        output.notes.iter().any(|note| note.contains("its app must report")),
+        "{:?}",
+        output.notes
+    );
+}
