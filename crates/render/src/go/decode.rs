@@ -48,6 +48,12 @@ fn respell(scalar: &str) -> Option<String> {
     {
         return Some(format!("{scalar}.0"));
     }
+    // A float that overflows, such as the commit `81e4567`, stays text.
+    if digits.starts_with(|c: char| c.is_ascii_digit())
+        && digits.parse().is_ok_and(f64::is_infinite)
+    {
+        return Some(format!("\"{scalar}\""));
+    }
     yaml_scalars::quote_wide_integer(scalar)
 }
 

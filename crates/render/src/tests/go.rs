@@ -161,6 +161,8 @@ fn parse_yaml_infers_the_types_of_leading_zeros_and_short_tags() {
         ("089", "float64 89"),
         ("-09", "float64 -9"),
         ("017", "int 15"),
+        ("81e4567", "string 81e4567"),
+        ("1e3", "float64 1000"),
         ("'089'", "string 089"),
         ("089 a", "string 089 a"),
         ("!str 089", "string 089"),
