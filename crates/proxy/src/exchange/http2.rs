@@ -159,7 +159,7 @@ impl Peer for Http2Peer {
     }
 
     /// h2 keeps each unread frame apart, and closes the whole connection if small ones take too much
-    /// memory. Joined, they take no more than the stream's window.
+    /// memory. Joined, they take at most twice the stream's window.
     fn read_ahead(&mut self, cx: &mut Context<'_>) {
         let Receiving::Body(body) = &mut self.receiving else { return };
         // h2 reports the end of the data, or an error, again at the next call.

@@ -60,10 +60,12 @@ impl Exchange<'_> {
 
     fn is_response_due(&self, attempt: &Attempt, arrived: Instant) -> bool {
         // A watch may get its headers only with its first event. A client that expects an answer
-        // says so with a deadline.
+        // says so with a deadline. Without one, the instance's other calls show that it hangs.
         if self.request.client.is_grpc {
+            let silence = &attempt.picked.target.load.silence;
             return grpc::is_past_deadline(&self.request.head, arrived.elapsed())
-                || has_stopped_answering(&attempt.picked.target.load.silence, attempt.picked.at);
+                || silence.is_suspect()
+                || silence.is_queued(attempt.picked.at);
         }
         self.body.is_read || attempt.upload.waits_for_receiver || self.awaits_continue(attempt)
     }
