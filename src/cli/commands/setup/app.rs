@@ -91,7 +91,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         return if args.dry_run { Ok(()) } else { Err(why.into()) };
     }
     check_edited_config(&dir, &plan)?;
-    claim_dir(&dir)?;
+    claim_dir(&dir, &plan)?;
 
     for change in &changes {
         change.apply(&api).await?;
@@ -154,7 +154,7 @@ fn read_if_present(path: &Path) -> anyhow::Result<Option<String>> {
 }
 
 /// Prepares the directory before the cluster is changed. It must be empty, or from an earlier run.
-fn claim_dir(dir: &Path) -> anyhow::Result<()> {
+fn claim_dir(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
     let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(
         !is_used || dir.join(APP_MARKER).exists(),
@@ -162,7 +162,10 @@ fn claim_dir(dir: &Path) -> anyhow::Result<()> {
         dir.display()
     );
     super::create_dir(dir)?;
-    fs::write(dir.join(APP_MARKER), "Every file with keys needs a mode.\n")
+    // The installer reads this.
+    let note =
+        if plan.reads_keys { "The apps read keys, so every file needs a mode.\n" } else { "" };
+    fs::write(dir.join(APP_MARKER), note)
         .with_context(|| format!("cannot write to {}", dir.display()))?;
     write(dir, ".gitignore", format!("{JOIN_TOKEN}\n"))?;
     write_installer(dir)
@@ -257,7 +260,9 @@ fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
     let Some(text) = read_if_present(&path)?.filter(|text| is_edited(text)) else { return Ok(()) };
     // The installer refuses an invalid config.
     let Ok(config) = remora_config::parse(&path, &text) else { return Ok(()) };
-    if let Some(file) = find_exposed(&config, |_| plan.reads_keys) {
+    if plan.reads_keys
+        && let Some(file) = find_exposed(&config)
+    {
         bail!(
             "{} was edited, and lets every user of the host read {}: add the `group` and `mode` of \
              --group or --mode to that entry",

@@ -286,32 +286,13 @@ fn rule(resource: &str, name: &str, level: &str) -> String {
     format!("{resource} {} {{ policy = \"{level}\" }}\n", json!(name))
 }
 
-/// Returns a file or directory of the config that may hold the values of keys, and has no mode.
-pub(super) fn find_exposed(
-    config: &File,
-    may_hold_keys: impl Fn(&TemplateSection) -> bool,
-) -> Option<&Path> {
-    for template in &config.templates {
-        if template.mode.is_none() && may_hold_keys(template) {
-            return Some(template.destination.as_path());
-        }
+/// Returns a file or directory of the config that has no mode, so that every user can read it.
+pub(super) fn find_exposed(config: &File) -> Option<&Path> {
+    if let Some(template) = config.templates.iter().find(|template| template.mode.is_none()) {
+        return Some(template.destination.as_path());
     }
     let mut exposed = config.files.iter().filter(|entry| entry.mode.is_none());
     exposed.find_map(|entry| entry.directory.as_deref().or(entry.file.as_deref()))
-}
-
-/// Returns whether a template calls a function that reads keys. Its source must be on this machine.
-pub(super) fn reads_keys(template: &TemplateSection) -> bool {
-    let source = template.source.as_ref().and_then(|source| fs::read(source).ok());
-    let mut text = String::from_utf8_lossy(&source.unwrap_or_default()).into_owned();
-    text.push_str(template.contents.as_deref().unwrap_or_default());
-    if let Some(delimiter) = &template.left_delimiter {
-        text = text.replace(delimiter.as_str(), "{{");
-    }
-    if let Some(list) = &template.for_each {
-        text = format!("{{{{ {list} }}}}{text}");
-    }
-    calls_key_function(&text)
 }
 
 /// Returns whether a template in either syntax calls a function that reads keys. A trial rendering
@@ -427,20 +408,18 @@ mod tests {
     }
 
     #[test]
-    fn every_entry_with_keys_and_without_a_mode_is_exposed() {
+    fn every_entry_without_a_mode_is_exposed() {
         for (list, entry, expected) in [
             ("files", "prefix: a/, directory: /f", true),
             ("files", "key: a/b, file: /f, group: web", true),
             ("files", "prefix: a/, directory: /f, mode: '0644'", false),
             ("templates", "destination: /f, contents: '{{ key(1) }}'", true),
-            ("templates", "destination: /f, contents: '<< key $k }}', left_delimiter: '<<'", true),
-            ("templates", "destination: /f, contents: '{{ item }}', for_each: ls(1)", true),
+            ("templates", "destination: /f, contents: '{% set f = key %}{{ f(1) }}'", true),
             ("templates", "destination: /f, contents: '{{ key(1) }}', mode: '0640'", false),
-            ("templates", "destination: /f, contents: '{{ service(1) }}'", false),
         ] {
             let text = format!("{list}: [{{ {entry} }}]");
             let config = remora_config::parse(Path::new("c"), &text).unwrap();
-            let exposed = find_exposed(&config, reads_keys);
+            let exposed = find_exposed(&config);
             assert_eq!(exposed, expected.then_some(Path::new("/f")), "{text}");
         }
     }

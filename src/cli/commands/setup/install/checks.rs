@@ -11,7 +11,7 @@ use remora_config::File;
 use remora_identity::DataDir;
 use remora_lifecycle::disk::RealDisk;
 
-use super::super::app_plan::{find_exposed, reads_keys};
+use super::super::app_plan::find_exposed;
 use super::super::{APP_MARKER, CLUSTER_ID, CONFIG, INSTALLER, TEMPLATES, read};
 use super::config::HostConfig;
 use super::{Args, DATA, ETC, SECRETS, agent, files, groups, polkit, system};
@@ -74,11 +74,11 @@ fn check_config() -> Result<()> {
     check_config::check(file, Path::new(CONFIG)).map_err(|failure| failure.error)
 }
 
-/// Refuses an edit that `remora app` would refuse. The directories of earlier releases are exempt:
-/// their apps read files without a mode, also on hosts that are added later.
+/// Refuses an edit that `remora app` would refuse. The marker is empty if the apps read no keys, and in
+/// the directories of earlier releases: their apps read files without a mode, also on new hosts.
 fn check_modes(config: &File, marker: &Path) -> Result<()> {
     let needs_modes = marker.metadata().is_ok_and(|marker| marker.len() > 0);
-    if needs_modes && let Some(file) = find_exposed(config, reads_keys) {
+    if needs_modes && let Some(file) = find_exposed(config) {
         bail!(
             "{} may hold the values of keys: specify who can read it. Add the app's `group` and \
              `mode: \"0640\"` to that entry, or `mode: \"0644\"` for every user of the host",
@@ -151,7 +151,7 @@ mod tests {
         let marker = dir.path().join(APP_MARKER);
         let text = "files: [{ prefix: web/, directory: /etc/web }]";
         let config = remora_config::parse(Path::new(CONFIG), text).unwrap();
-        // The directory of a server, and then that of an earlier release.
+        // The directory of a server, and then that of an app without keys or of an earlier release.
         check_modes(&config, &marker).unwrap();
         fs::write(&marker, "").unwrap();
         check_modes(&config, &marker).unwrap();
