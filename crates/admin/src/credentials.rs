@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::{Extensions, HeaderMap};
 use serde::Deserialize;
 
-use remora_access::{Denied, Visibility};
+use remora_access::{Caller, Denied, Visibility};
 use remora_cluster::Credential;
 use remora_http::{ControlSocket, token};
 
@@ -59,6 +59,18 @@ impl FromRequestParts<Arc<AdminParts>> for Reader {
 }
 
 impl Reader {
+    /// Authenticates the reader of a page that explains the agent's problems. Those include the reasons
+    /// for which a denial may not be the reader's fault: an invalid default token, or the lack of a
+    /// leader, without which the agent learns of no new token. The reader is then anonymous.
+    pub async fn caller_of_diagnosis(&self, parts: &AdminParts) -> Result<Caller, Denied> {
+        match parts.caller(&self.credential).await {
+            Err(_) if self.has_default_token || parts.cluster.cluster_status().leader.is_none() => {
+                Ok(Caller::Nobody)
+            }
+            verdict => verdict,
+        }
+    }
+
     /// Returns what the reader may see of the catalog.
     pub async fn visibility(&self, parts: &AdminParts) -> Result<Visibility, Denied> {
         let caller = parts.caller(&self.credential).await?;

@@ -25,7 +25,7 @@ pub async fn show(
     Extension(changes): Extension<HealthChanges>,
     reader: Reader,
 ) -> Result<Response> {
-    let caller = parts.caller(&reader.credential).await?;
+    let caller = reader.caller_of_diagnosis(&parts).await?;
     // Reading the page itself keeps one place that decides what of it a caller may see.
     let status = status::read(&parts, &caller).await;
     let state = parts.frontends.with_latest(parts.cluster.snapshot());

@@ -15,7 +15,7 @@ use super::{AdminParts, AdminState, CLUSTER, json, storage};
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
 pub async fn show(parts: AdminState, reader: Reader) -> Result<Response> {
-    let caller = parts.caller(&reader.credential).await?;
+    let caller = reader.caller_of_diagnosis(&parts).await?;
     Ok(json(&read(&parts, &caller).await))
 }
 

@@ -19,6 +19,7 @@ mod liveness;
 mod name_claim;
 mod own_node;
 mod own_tokens;
+mod permissions;
 pub mod probe;
 mod proposal_metrics;
 pub mod restore;

@@ -51,7 +51,7 @@ pub use peer::configured_access::ConfiguredAccess;
 pub use peer::error::{ClusterError, ProposeError, ReadError};
 pub use peer::export::{Backup, ExportError};
 pub use peer::messages::admin::AdminRequest;
-pub use peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError};
+pub use peer::messages::auth::{JwtLogin, JwtLoginError, LoggedIn, LoginError, WritePermission};
 pub use peer::messages::health::{ClusterHealth, Liveness};
 pub use peer::messages::if_sent;
 pub use peer::own_tokens::{OwnToken, OwnTokens};

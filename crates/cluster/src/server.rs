@@ -19,6 +19,7 @@ pub mod leader_probe;
 pub mod liveness;
 pub mod login;
 mod own_node;
+mod permissions;
 pub mod problem_reports;
 pub mod propagation;
 mod refused_joins;

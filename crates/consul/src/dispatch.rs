@@ -204,11 +204,7 @@ fn is_blocked(blocked: &[String], raw: &str) -> bool {
 /// replicates the requested keys for as long as the request takes, as it would for a template.
 async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
     if placement(&call) == Placement::Holder(Subject::Keys) {
-        let arrived = if call.route.endpoint == Endpoint::Watch {
-            call.frontend.forwarder.delay_watch().await
-        } else {
-            call.frontend.cluster.wait_for_keys().await
-        };
+        let arrived = call.frontend.cluster.wait_for_keys().await;
         arrived.map_err(|error| call.failed_read(error.into()))?;
     }
     // These handlers would take what the agent does not hold for nonexistent. The others fail.
@@ -253,10 +249,6 @@ async fn serve_on_edge(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         Placement::LocalFirst => None,
         Placement::Holder(subject) => Some(subject),
     };
-    if call.route.endpoint == Endpoint::Watch && subject == Some(Subject::Keys) {
-        let arrived = call.frontend.forwarder.delay_watch().await;
-        arrived.map_err(|error| call.failed_read(error.into()))?;
-    }
     let is_needed = match &subject {
         Some(subject) => call.frontend.forwarder.is_needed(subject).await,
         None => Ok(false),

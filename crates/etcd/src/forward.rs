@@ -86,9 +86,6 @@ impl ForwardedCall {
         credential: &Credential,
     ) -> Result<Option<ForwardedCall>> {
         let Some(lifetime) = placement(call) else { return Ok(None) };
-        if call == Call::Watch {
-            frontend.forwarder.delay_watch().await?;
-        }
         if !frontend.forwarder.is_needed(&Subject::Keys).await? {
             return Ok(None);
         }

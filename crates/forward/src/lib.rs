@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use remora_cluster::{Cluster, OwnToken, ReadError};
 use remora_http::{BodyError, FromCheck};
-use remora_lifecycle::{Shutdown, TaskContext};
+use remora_lifecycle::TaskContext;
 use remora_model::{CallError, KeyRange, limits};
 
 use position::History;
@@ -91,7 +91,6 @@ pub struct Forwarder {
     cluster: Cluster,
     short: Arc<Tunnel>,
     long: Arc<Tunnel>,
-    shutdown: Shutdown,
 }
 
 impl Forwarder {
@@ -99,27 +98,13 @@ impl Forwarder {
         let delayed = context.delayed_by(LAST_REQUESTS);
         let short = Arc::new(Tunnel::new(cluster.clone(), delayed, Lifetime::Short));
         let long = Arc::new(Tunnel::new(cluster.clone(), context.clone(), Lifetime::Long));
-        Forwarder { cluster: cluster.clone(), short, long, shutdown: context.shutdown.clone() }
+        Forwarder { cluster: cluster.clone(), short, long }
     }
 
     /// Returns whether only a server can answer a request about `subject`. An edge that has just
     /// started waits for its state, which tells what it holds.
     pub async fn is_needed(&self, subject: &Subject) -> Result<bool, ReadError> {
         Ok(self.cluster.may_forward() && !subject.is_held(&*self.cluster.synced().await?))
-    }
-
-    /// Delays a watch of keys while a starting edge receives them, however long that takes. A
-    /// forwarded watch would stay at its server for good, although this agent can soon serve it.
-    pub async fn delay_watch(&self) -> Result<(), ReadError> {
-        if !self.cluster.may_forward() {
-            return Ok(());
-        }
-        self.cluster.synced().await?;
-        if self.cluster.awaits_keys() {
-            let arrived = Box::pin(self.shutdown.or(self.cluster.until_synced())).await;
-            arrived.ok_or(ReadError::NotSynced)?;
-        }
-        Ok(())
     }
 
     /// Returns the token for a request that has none. An edge adds its own default token to what it

@@ -23,6 +23,8 @@ pub const DNS_STALENESS: &str = "dns/staleness";
 pub const REGISTRATION: &str = "presence";
 /// Changes that the agent has accepted, and the catalog lacks.
 pub const PENDING: &str = "presence/pending";
+/// Pending changes were given up, because their clients had lost the permission.
+pub const DISCARDED: &str = "presence/discarded";
 pub const HEARTBEAT: &str = "presence/heartbeat";
 
 /// What an entry of the status board is about.

@@ -107,6 +107,8 @@ pub enum Feature {
     EndedApps,
     /// The failed check of a lost agent says whether another host may have its address.
     TakenAddress,
+    /// `PeerRequest::CheckPermissions`.
+    LeaderPermissions,
 }
 
 impl Feature {
@@ -134,7 +136,7 @@ impl Feature {
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
             | ReturningServers | Surveys | BackupTime => 8,
             RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup
-            | EndedApps | TakenAddress => 9,
+            | EndedApps | TakenAddress | LeaderPermissions => 9,
         }
     }
 }
@@ -196,6 +198,7 @@ mod tests {
             (OutdatedBackup, 9),
             (EndedApps, 9),
             (TakenAddress, 9),
+            (LeaderPermissions, 9),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

@@ -1,96 +1,84 @@
-//! Who has asked for a change, and whether that client still may make it. Pure.
+//! Who has asked for a change, and the permission on which it relies. Pure.
 //!
 //! The agent writes a client's change with its own rights. An agent without its cluster judges the
-//! client by the ACLs that it knew last, so it has to judge again before it sends the change.
+//! client by the ACLs that it knew last, so the leader has to judge again before the change is sent.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use remora_access::{Caller, Denied, Level, RequiredPermission, Resource};
-use remora_model::unix_nanos;
-use remora_state::State;
+use remora_access::Caller;
+use remora_cluster::WritePermission;
+use remora_model::CheckKind;
 
 use super::local_state::LocalState;
 use super::plan::LocalRequest;
 
 /// The client on whose behalf the agent makes a change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub enum Author {
     /// Any client, while the cluster seemed to require no authentication.
     Unauthenticated,
-    /// A client without a token, for which the agent has used its default token. The app cannot know
-    /// when that is replaced, so the current one counts.
-    DefaultToken,
     Caller(Caller),
+    /// A client without a token, for which the agent has used this default token.
+    DefaultToken(Caller),
 }
 
 /// The permission on which a change relies. It is stored with a pending change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Permission {
-    author: Author,
-    /// The service that the author must be allowed to write. `None` stands for the node.
-    service: Option<Arc<str>>,
-    /// When the author's token expires, in nanoseconds since 1970.
-    expires: Option<u64>,
-}
-
-/// The rules by which permissions are judged.
-pub(super) struct Rights<'a> {
-    pub(super) state: &'a State,
-    pub(super) node: &'a str,
-    pub(super) default_caller: Caller,
-    pub(super) now: SystemTime,
+    granted: WritePermission,
+    is_of_default_token: bool,
 }
 
 impl Permission {
     pub(super) const UNAUTHENTICATED: Permission =
-        Permission { author: Author::Unauthenticated, service: None, expires: None };
-}
+        Permission { granted: WritePermission::Unauthenticated, is_of_default_token: false };
 
-impl Rights<'_> {
-    /// Returns the permission for a request that `local` does not include yet.
-    pub(super) fn permission_for(
-        &self,
+    /// Returns the permission that must still hold when a request reaches the catalog, if any.
+    /// `local` does not include the request yet.
+    pub(super) fn of(
         author: &Author,
         request: &LocalRequest,
         local: &LocalState,
-    ) -> Permission {
-        let Some(caller) = self.caller(author) else { return Permission::UNAUTHENTICATED };
-        let token = match caller {
-            Caller::TokenHash(digest) => self.state.acl().held(digest, self.state.stamp()),
-            _ => None,
+    ) -> Option<Permission> {
+        let (caller, is_of_default_token) = match author {
+            Author::Unauthenticated => return Some(Permission::UNAUTHENTICATED),
+            // The token of an app is usually deleted right after its deregistration. Nobody would
+            // remove the dead instance again.
+            _ if takes_out_of_service(request) => return None,
+            Author::Caller(caller) => (caller.clone(), false),
+            Author::DefaultToken(caller) => (caller.clone(), true),
         };
-        Permission {
-            author: author.clone(),
-            service: service_of(request, local),
-            expires: token.and_then(|token| token.expiration()),
-        }
+        let granted = match service_of(request, local) {
+            Some(service) => WritePermission::Service(caller, service),
+            None => WritePermission::Node(caller, local.node.name.clone()),
+        };
+        Some(Permission { granted, is_of_default_token })
     }
 
-    /// Fails if the permission was withdrawn.
-    pub(super) fn check(&self, permission: &Permission) -> Result<(), Denied> {
-        // An expiry during an outage withdraws nothing, and the app would not register again. The
-        // servers delete an expired token, so its absence says nothing either.
-        let has_expired = permission.expires.is_some_and(|expires| expires <= unix_nanos(self.now));
-        if has_expired || !self.state.requires_authentication() {
-            return Ok(());
+    /// Returns the permissions of which one must still hold. An app cannot know when the agent's
+    /// default token is replaced, so the current one counts too.
+    pub(super) fn alternatives(&self, default_caller: &Caller) -> Vec<WritePermission> {
+        let mut alternatives = vec![self.granted.clone()];
+        if self.is_of_default_token {
+            let mut current = self.granted.clone();
+            if let WritePermission::Service(caller, _) | WritePermission::Node(caller, _) =
+                &mut current
+            {
+                caller.clone_from(default_caller);
+            }
+            alternatives.push(current);
         }
-        let caller = self.caller(&permission.author).ok_or(Denied::Nobody)?;
-        let required = match &permission.service {
-            Some(service) => RequiredPermission::Rule(Resource::Service, service, Level::Write),
-            None => RequiredPermission::Rule(Resource::Node, self.node, Level::Write),
-        };
-        self.state.authorize(caller, required)
+        alternatives
     }
+}
 
-    fn caller<'a>(&'a self, author: &'a Author) -> Option<&'a Caller> {
-        match author {
-            Author::Unauthenticated => None,
-            Author::DefaultToken => Some(&self.default_caller),
-            Author::Caller(caller) => Some(caller),
-        }
+fn takes_out_of_service(request: &LocalRequest) -> bool {
+    match request {
+        LocalRequest::Deregister(_) | LocalRequest::Drain => true,
+        LocalRequest::RegisterCheck(def) => def.kind == CheckKind::Maintenance,
+        _ => false,
     }
 }
 
@@ -98,7 +86,6 @@ impl Rights<'_> {
 fn service_of(request: &LocalRequest, local: &LocalState) -> Option<Arc<str>> {
     let instance = match request {
         LocalRequest::Register { def, .. } => return Some(def.name.clone()),
-        LocalRequest::Deregister(id) => id,
         LocalRequest::RegisterCheck(def) => def.service_id.as_ref()?,
         LocalRequest::DeregisterCheck(id) => local.check(id)?.def.service_id.as_ref()?,
         _ => return None,

@@ -1,13 +1,13 @@
 //! One update of the catalog in flight, and the requests that wait for it.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use remora_model::limits;
 use remora_state::{CatalogOp, NodeDef, State};
 
 use super::RegistrationError;
-use super::author::Author;
+use super::author::{Author, Permission};
 use super::handle::Answer;
 use super::local_state::{Edit, LocalState};
 use super::plan::{LocalRequest, changes, defers_grace, plan, weight};
@@ -26,6 +26,11 @@ impl Pending {
     /// Returns a request of the agent itself.
     pub(super) fn own(request: LocalRequest) -> Pending {
         Pending { request, answer: None, author: None }
+    }
+
+    /// Returns the permission on which the request relies. `local` must not include it yet.
+    pub(super) fn permission(&self, local: &LocalState) -> Option<Permission> {
+        Permission::of(self.author.as_ref()?, &self.request, local)
     }
 
     /// Returns whether the agent may keep the request and answer it before the catalog has it. The
@@ -74,6 +79,8 @@ pub(super) struct CatalogUpdate {
     pub(super) has_pending_rows: bool,
     /// The state may lack the agent's last write, and so does not tell whether an edit changes a row.
     pub(super) is_state_stale: bool,
+    /// Set in place of sending the command, if the leader no longer grants some of its permissions.
+    pub(super) withdrawn: Arc<OnceLock<Vec<Permission>>>,
     touched: RowIds,
 }
 

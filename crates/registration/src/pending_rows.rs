@@ -41,6 +41,15 @@ impl Row {
         }
     }
 
+    /// Returns what an edit is about to change, in the order of [`Row::of`]. Here, a check stands for
+    /// itself even if it is sent with its instance.
+    pub(super) fn subjects(edit: &Edit, local: &LocalState) -> Vec<Row> {
+        match edit {
+            Edit::PutCheck(check) => vec![Row::Check(check.def.id.clone())],
+            _ => Row::of(edit, local),
+        }
+    }
+
     /// Returns the row with which a check is sent.
     pub(super) fn of_check(def: &CheckDef) -> Row {
         def.service_id.clone().map_or_else(|| Row::Check(def.id.clone()), Row::Service)
@@ -87,8 +96,17 @@ pub(super) enum Sent {
     Refused,
 }
 
-/// The permissions on which each row relies: one for each client that has changed it.
-pub(super) type Permissions = BTreeMap<Row, Vec<Permission>>;
+/// The last change of one instance or check, while that is pending.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Change {
+    /// The row with which it is sent.
+    pub(super) row: Row,
+    /// `None` if it relies on no permission that the cluster could withdraw.
+    pub(super) permission: Option<Permission>,
+}
+
+/// Changes by their [subjects](Row::subjects). Several clients may have changed parts of one row.
+pub(super) type Changes = BTreeMap<Row, Change>;
 
 /// Has at most `limits::PENDING_REGISTRATIONS` rows, those of one more request, and a result for
 /// each check.
@@ -101,7 +119,7 @@ pub(super) struct PendingRows {
     refused: VecDeque<Row>,
     /// Those in the command in flight.
     sending: Vec<Row>,
-    permissions: Permissions,
+    changes: Changes,
 }
 
 impl PendingRows {
@@ -112,28 +130,32 @@ impl PendingRows {
         self.due.insert(row);
     }
 
-    /// Records that a pending row relies on a permission.
-    pub(super) fn require(&mut self, row: Row, permission: Permission) {
-        let permissions = self.permissions.entry(row).or_default();
-        if !permissions.contains(&permission) {
-            permissions.push(permission);
-        }
+    /// Makes the row of a change pending. The change replaces earlier ones of its subject.
+    pub(super) fn insert_change(&mut self, subject: Row, change: Change) {
+        self.insert(change.row.clone());
+        self.changes.insert(subject, change);
     }
 
-    pub(super) fn permissions(&self) -> &Permissions {
-        &self.permissions
+    pub(super) fn changes(&self) -> &Changes {
+        &self.changes
     }
 
     pub(super) fn permissions_in_flight(&self) -> impl Iterator<Item = &Permission> {
-        self.sending.iter().filter_map(|row| self.permissions.get(row)).flatten()
+        let sending = BTreeSet::from_iter(&self.sending);
+        let changes = self.changes.values().filter(move |change| sending.contains(&change.row));
+        changes.filter_map(|change| change.permission.as_ref())
     }
 
-    /// Gives up rows that are not in flight.
-    pub(super) fn remove(&mut self, rows: &BTreeSet<Row>) {
+    /// Gives up the changes of these subjects, and the rows that have no other. None is in flight.
+    pub(super) fn discard(&mut self, subjects: &BTreeSet<Row>) {
+        let discarded = subjects.iter().filter_map(|subject| self.changes.remove(subject));
+        let mut rows: BTreeSet<Row> = discarded.map(|change| change.row).collect();
+        for change in self.changes.values() {
+            rows.remove(&change.row);
+        }
         self.all.retain(|row| !rows.contains(row));
         self.due.retain(|row| !rows.contains(row));
         self.refused.retain(|row| !rows.contains(row));
-        self.permissions.retain(|row, _| !rows.contains(row));
     }
 
     pub(super) fn rows(&self) -> &BTreeSet<Row> {
@@ -201,14 +223,12 @@ impl PendingRows {
         for row in &rows {
             match sent {
                 _ if self.due.contains(row) => {}
-                Sent::Applied => {
-                    self.all.remove(row);
-                    self.permissions.remove(row);
-                }
+                Sent::Applied => _ = self.all.remove(row),
                 Sent::Failed => _ = self.due.insert(row.clone()),
                 Sent::Refused => self.refused.push_back(row.clone()),
             }
         }
+        self.changes.retain(|_, change| self.all.contains(&change.row));
         rows
     }
 }

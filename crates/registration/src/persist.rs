@@ -26,7 +26,7 @@ use remora_state::{HistoryMark, State};
 use super::approved_checks::ApprovedChecks;
 use super::author::Permission;
 use super::local_state::{Check, Edit, LocalState, Service, UnsentResult};
-use super::pending_rows::{Permissions, Row};
+use super::pending_rows::{Change, Changes, Row};
 use super::plan::runs_program;
 use super::scope::{RowIds, Scope};
 use super::sync::adopted_check;
@@ -63,7 +63,7 @@ pub(super) struct PersistedServices {
     #[serde(deserialize_with = "remora_cluster::if_sent")]
     is_unauthenticated: bool,
     #[serde(deserialize_with = "remora_cluster::if_sent")]
-    permissions: Permissions,
+    changes: Changes,
 }
 
 /// Schedules the writes of the registrations file, and holds its content from the previous run.
@@ -294,29 +294,30 @@ impl PersistedServices {
                 after: 0,
             })
         });
-        let permissions = local.pending.permissions().clone();
+        let changes = local.pending.changes().clone();
         PersistedServices {
             node_create: local.node_create,
             history: local.history,
             results: local.unsent_results.iter().cloned().chain(pending_results).collect(),
             pending: local.pending.rows().clone(),
-            is_unauthenticated: permissions
+            is_unauthenticated: changes
                 .values()
-                .flatten()
-                .any(|it| *it == Permission::UNAUTHENTICATED),
-            permissions,
+                .any(|change| change.permission == Some(Permission::UNAUTHENTICATED)),
+            changes,
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
         }
     }
 
-    /// Returns the permissions on which a pending row relies.
-    pub(super) fn permissions_of(&self, row: &Row) -> Vec<Permission> {
-        let is_change = !matches!(row, Row::Result(_));
-        if self.permissions.is_empty() && self.is_unauthenticated && is_change {
-            return vec![Permission::UNAUTHENTICATED];
+    /// Returns the changes behind the pending rows.
+    pub(super) fn changes(&self) -> Changes {
+        if !self.changes.is_empty() {
+            return self.changes.clone();
         }
-        self.permissions.get(row).cloned().unwrap_or_default()
+        let permission = self.is_unauthenticated.then_some(Permission::UNAUTHENTICATED);
+        let rows = self.pending.iter().filter(|row| !matches!(row, Row::Result(_)));
+        rows.map(|row| (row.clone(), Change { row: row.clone(), permission: permission.clone() }))
+            .collect()
     }
 
     /// Adds what the edits register. A changed definition is kept in both forms, the newer one

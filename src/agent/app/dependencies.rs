@@ -25,6 +25,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// longer only if a reload is slow, or waits for its `min_interval`.
 pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Waits for the sync, but not for the keys of a starting edge.
+pub(super) async fn until_has_catalog(core: &TaskContext, cluster: &Cluster) {
+    tokio::select! {
+        () = core.readiness_gates.wait(Gate::Synced) => {}
+        () = cluster.until_catalog_first() => {}
+    }
+}
+
 /// Waits until the agent is ready, and all dependencies are available. An error names the missing
 /// one.
 pub(super) async fn wait(core: &TaskContext, cluster: &Cluster, spec: &AppSpec) -> Result<()> {
@@ -35,10 +43,10 @@ pub(super) async fn wait(core: &TaskContext, cluster: &Cluster, spec: &AppSpec) 
     let mut waiting = None;
     let all = async {
         for gate in Gate::ALL {
-            // No event announces that a starting edge has its catalog.
-            while !is_waived(gate)
-                && timeout(RETRY_DELAY, core.readiness_gates.wait(gate)).await.is_err()
-            {
+            if gate == Gate::Synced && !needs_keys {
+                until_has_catalog(core, cluster).await;
+            } else {
+                core.readiness_gates.wait(gate).await;
             }
         }
         for dependency in &spec.wait_for {

@@ -8,11 +8,13 @@ use anyhow::Result;
 use futures::future::join_all;
 use tokio::time::sleep;
 
+use remora_cluster::Cluster;
 use remora_config::{AppSpec, ServiceWatch, Step};
 use remora_lifecycle::process::{SELF, Scope, Stop, TerminalAccess};
-use remora_lifecycle::{Backoff, Gate, ReadinessGates, Signal};
+use remora_lifecycle::{Backoff, Signal, TaskContext};
 
 use super::command;
+use super::dependencies::until_has_catalog;
 use super::environment::KeyVariables;
 
 /// Minimum and maximum backoff before a watch command is restarted.
@@ -39,8 +41,8 @@ fn wrap_in_remora(arguments: &[&str], command: &[String]) -> Vec<String> {
 }
 
 /// Runs the commands that watch services. Never returns.
-pub(super) async fn watch_services(spec: &AppSpec, gates: &ReadinessGates) {
-    gates.wait(Gate::Synced).await;
+pub(super) async fn watch_services(spec: &AppSpec, core: &TaskContext, cluster: &Cluster) {
+    until_has_catalog(core, cluster).await;
     join_all(spec.watch.iter().map(|watch| run_watch(spec, watch))).await;
     std::future::pending().await
 }

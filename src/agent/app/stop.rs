@@ -25,12 +25,12 @@ impl Agent {
         forwarded: ForwardedSignals,
     ) -> Result<u8> {
         let mut supervisor = Supervisor::new(&self, spec, forwarded);
-        let gates = self.core.readiness_gates.clone();
+        let (core, cluster) = (self.core.clone(), self.cluster.clone());
         let termination = tokio::select! {
             termination = supervisor.run() => termination,
             // The agent was told to stop, or cannot go on.
             result = self.run(source, signals) => result.map(|_| Termination::StopRequested),
-            () = watch_services(spec, &gates) => Ok(Termination::StopRequested),
+            () = watch_services(spec, &core, &cluster) => Ok(Termination::StopRequested),
         };
         self.unit_state.stopping();
         supervisor.has_started |= supervisor.foreground.finish_start().await.unwrap_or(false);

@@ -243,6 +243,17 @@ async fn every_status_route_denies_a_deleted_or_unknown_token() {
     }
     let (status, caller) = harness.ask_as(WEAK, "GET", "/status/caller", "").await;
     assert_eq!((status, caller["valid"].as_bool()), (200, Some(false)));
+
+    // The status must still show why an agent denies a new token, or a request without one.
+    for (token, is_cut_off) in [("x", true), ("", false)] {
+        harness.cluster.cut(is_cut_off);
+        harness.cluster.set_own_token(remora_cluster::OwnToken::Default, WEAK);
+        for (path, expected) in
+            [("/status", 200), ("/status/problems", 200), ("/status/services", 403)]
+        {
+            assert_eq!(harness.ask_as(token, "GET", path, "").await.0, expected, "{path} {token}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -55,6 +55,7 @@ impl Relay {
             request @ (PeerRequest::ResolveToken(_)
             | PeerRequest::Login { .. }
             | PeerRequest::ReadTokenSecret { .. }
+            | PeerRequest::CheckPermissions { reach: Forwarding::Cluster, .. }
             | PeerRequest::JwtLogin(_)) => self
                 .edge
                 .call_with_retry(&calls::forward(request), limits::LEADER_TIMEOUT)
@@ -74,6 +75,7 @@ impl Relay {
             // Only the leader can answer these requests, and a relay never leads.
             PeerRequest::Propose { reach: Forwarding::Leader, .. }
             | PeerRequest::ReadIndex { reach: Forwarding::Leader, .. }
+            | PeerRequest::CheckPermissions { reach: Forwarding::Leader, .. }
             | PeerRequest::ReportChecksum(_)
             | PeerRequest::Admin(_) => PeerResponse::NotLeader,
             // The authorizer answers it, which knows the caller.

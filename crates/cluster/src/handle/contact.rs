@@ -34,6 +34,17 @@ impl Cluster {
         }
     }
 
+    /// Returns once this is a starting edge that has the catalog before its keys. On other agents, it
+    /// never returns.
+    pub async fn until_catalog_first(&self) {
+        if let Some(edge) = self.backend_slot.until_serving().await.edge() {
+            edge.until_has_state().await;
+        }
+        if !self.awaits_keys() {
+            pending::<()>().await;
+        }
+    }
+
     /// Waits for a leader, and then for all that it has committed. Gives up after
     /// `FIRST_SYNC_WAIT`, by which time an edge accepts registrations without its cluster.
     pub async fn catch_up_after_start(self) {

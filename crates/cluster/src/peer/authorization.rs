@@ -180,6 +180,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             | RequestKind::ListUnreachable
             | RequestKind::ReportProblems
             | RequestKind::AnswerSurvey
+            | RequestKind::CheckPermissions
             | RequestKind::JwtLogin
             | RequestKind::WaitReplicated,
         ) => caller.is_member(),
@@ -201,6 +202,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::ReportProblems => "a report of problems",
         RequestKind::OpenSurvey => "a survey",
         RequestKind::AnswerSurvey => "an answer to a survey",
+        RequestKind::CheckPermissions => "a check of permissions",
         RequestKind::ReadHistory => "a read of past revisions",
         RequestKind::ListUnreachable => "a list of unreachable members",
         RequestKind::WaitReplicated => "a wait for replication",
@@ -234,6 +236,7 @@ fn may_ask(caller: Option<Peer>, request: &PeerRequest) -> Result<(), Forbidden>
             may_reach(kind, *reach)?;
             may_propose(caller, command)
         }
+        PeerRequest::CheckPermissions { reach, .. } => may_reach(kind, *reach),
         PeerRequest::ReadIndex { heartbeats, reach } => {
             may_reach(kind, *reach)?;
             let may = caller.is_some() && heartbeats.iter().all(|it| may_renew(caller, *it));

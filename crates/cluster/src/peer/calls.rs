@@ -16,6 +16,7 @@ use super::delivery::{Delivery, is_declined};
 use super::messages::admin::{AdminRequest, AdminResponse};
 use super::messages::auth::{
     AuthorityBundle, JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo,
+    WritePermission,
 };
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
 use super::messages::denial::Denial;
@@ -238,6 +239,14 @@ pub fn read_history(query: HistoryQuery, seen: u64) -> Call<HistoryPage> {
 pub fn resolve_token(token: Secret) -> Call<TokenInfo> {
     Call::new(PeerRequest::ResolveToken(token), |response| match response {
         PeerResponse::TokenInfo(token_info) => Some(token_info),
+        _ => None,
+    })
+}
+
+/// The response says for each permission whether it holds.
+pub fn check_permissions(permissions: Vec<WritePermission>, reach: Forwarding) -> Call<Vec<bool>> {
+    Call::new(PeerRequest::CheckPermissions { permissions, reach }, |response| match response {
+        PeerResponse::Permitted(verdicts) => Some(verdicts),
         _ => None,
     })
 }

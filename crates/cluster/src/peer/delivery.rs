@@ -48,7 +48,9 @@ impl Delivery {
             PeerRequest::Propose { command: Command::Name(_), .. } => {
                 Delivery(Recipient::Contact, Repetition::Unsafe)
             }
-            PeerRequest::ReadIndex { .. } => Delivery(Recipient::Contact, Repetition::Safe),
+            PeerRequest::ReadIndex { .. } | PeerRequest::CheckPermissions { .. } => {
+                Delivery(Recipient::Contact, Repetition::Safe)
+            }
             PeerRequest::ReportProblems { .. } => {
                 Delivery(Recipient::ServerOrContact, Repetition::Safe)
             }

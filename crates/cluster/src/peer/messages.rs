@@ -24,7 +24,10 @@ use remora_state::{
 use super::error::ProposeError;
 use super::survey::{Survey, SurveyAnswer};
 use admin::{AdminRequest, AdminResponse};
-use auth::{AuthorityBundle, JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo};
+use auth::{
+    AuthorityBundle, JwtLogin, JwtLoginError, LoggedIn, LoginError, Secret, TokenInfo,
+    WritePermission,
+};
 use checksum::{ChecksumReport, ChecksumVerdict};
 use denial::Denial;
 use health::{ClusterHealth, Liveness, ServerReport};
@@ -134,6 +137,11 @@ pub enum PeerRequest {
         /// False from a server, so that a wrong address cannot make the answer circle.
         may_forward: bool,
     },
+    /// Asks whether permissions hold by the leader's ACLs. Valid from `Feature::LeaderPermissions` on.
+    CheckPermissions {
+        permissions: Vec<WritePermission>,
+        reach: Forwarding,
+    },
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -166,6 +174,7 @@ pub enum RequestKind {
     AdoptAuthority,
     OpenSurvey,
     AnswerSurvey,
+    CheckPermissions,
 }
 
 /// Response to a [`PeerRequest`].
@@ -216,6 +225,8 @@ pub enum PeerResponse {
     MayJoin(JoinPreview),
     NodeSecret(Secret),
     Recorded,
+    /// For each permission of the request, whether it holds.
+    Permitted(Vec<bool>),
 }
 
 /// Result of comparing a join token with the one that a member has joined with.

@@ -157,13 +157,6 @@ pub async fn read_until(
     timeout_at(deadline, read).await.unwrap_or(Err(ReadError::NoLeader))
 }
 
-/// Returns the index up to which the log has everything that was acknowledged before the call.
-pub async fn read_index(client: &impl LeaderClient) -> Result<u64, ReadError> {
-    let deadline = Instant::now() + limits::LEADER_TIMEOUT;
-    let confirmed = timeout_at(deadline, confirmed(client, &[], deadline)).await;
-    Ok(confirmed.unwrap_or(Err(ReadError::NoLeader))?.index)
-}
-
 /// Retries until a leader with a quorum answers. Gives up on a leader without a quorum if less than
 /// `LAST_TRY` is left.
 async fn confirmed(

@@ -51,17 +51,15 @@ impl Server {
     /// Proposes a change of this server's node, and waits until [`Server::own_node_snapshot`] has it.
     pub async fn write_own(&self, command: Command) -> Result<Outcome, ProposeError> {
         let (effect, index) = retry::propose(self, &command).await?;
-        retry::wait_for_entry(index, self.until_own_node_has(index)).await?;
+        let is_visible = async {
+            tokio::select! {
+                biased;
+                () = self.replica.wait_for(index) => {}
+                () = self.own_node.wait_for(index) => {}
+            }
+        };
+        retry::wait_for_entry(index, is_visible).await?;
         Ok(effect.outcome)
-    }
-
-    /// Returns once [`Server::own_node_snapshot`] includes the entry at `index`.
-    pub async fn until_own_node_has(&self, index: u64) {
-        tokio::select! {
-            biased;
-            () = self.replica.wait_for(index) => {}
-            () = self.own_node.wait_for(index) => {}
-        }
     }
 }
 

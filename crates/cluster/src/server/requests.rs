@@ -59,6 +59,10 @@ impl Server {
                 let reached = timeout(HISTORY_CATCH_UP, self.replica.wait_for(seen)).await;
                 reached.ok().map(|()| self.replica.snapshot().read_history(&query)).into()
             }
+            PeerRequest::CheckPermissions { permissions, reach } => {
+                let verdicts = self.check_permissions(&permissions, reach).await;
+                verdicts.map_or(PeerResponse::NotLeader, PeerResponse::Permitted)
+            }
             PeerRequest::ResolveToken(token) => {
                 PeerResponse::TokenInfo(self.authenticator.resolve_token(&token.0))
             }

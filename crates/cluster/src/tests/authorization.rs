@@ -410,7 +410,15 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
         answer: SurveyAnswer { survey: id, agent, body: Bytes::new() },
         may_forward: true,
     };
-    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 18] = [
+    let permissions = |reach| PeerRequest::CheckPermissions { permissions: Vec::new(), reach };
+    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 20] = [
+        ("permissions", permissions(Forwarding::Cluster), &[RpcChannel::Control], &KINDS[2..]),
+        (
+            "permissions at the leader",
+            permissions(Forwarding::Leader),
+            &[RpcChannel::Control],
+            &KINDS[4..],
+        ),
         ("survey", PeerRequest::OpenSurvey(survey), &[RpcChannel::Control], &[PeerKind::Server]),
         ("own answer", answer(ME), &[RpcChannel::Control], &KINDS[2..]),
         ("other's answer", answer(OTHER), &[RpcChannel::Control], &KINDS[3..]),

@@ -20,7 +20,7 @@ use crate::peer::calls;
 use crate::server::followed_keys::changed_keys;
 use crate::{Config, ConfiguredRole, Consistency, ForceRecovery};
 
-const POLICY: AclId = AclId(9);
+pub(super) const POLICY: AclId = AclId(9);
 
 /// Returns the config of a server that bootstraps a cluster with ACLs.
 pub(super) fn server(world: &World) -> Config {

@@ -295,18 +295,3 @@ async fn an_edge_without_the_catalog_keeps_its_own_node_current() {
     assert_eq!(edge.cluster.catalog_age(), None);
     assert!(edge.status_board().contains("the catalog does not fit"), "{}", edge.status_board());
 }
-
-#[tokio::test(start_paused = true)]
-async fn an_edge_reads_its_own_node_as_the_leader_has_it_however_little_it_holds() {
-    for extent in [Extent::All, Extent::Catalog, Extent::OwnNode] {
-        let world = World::new();
-        let server = world.servers(1).await.remove(0);
-        let edge = start(world.edge("e1", &[server.addr()]), extent).await;
-        server.put("key", "1").await;
-        let written = server.cluster.snapshot().applied();
-        assert!(edge.cluster.read_own_node().await.unwrap().applied() >= written, "{extent:?}");
-        server.stop().await;
-        assert_eq!(edge.cluster.read_own_node().await.err(), Some(ReadError::NoLeader));
-        edge.stop().await;
-    }
-}

@@ -10,12 +10,12 @@ use remora_raft::{DiskFault, SimDisk};
 use remora_rpc::RpcChannel;
 use remora_state::{CatalogOp, Command, NodeDef, Outcome};
 
-use super::edge_policies::{relay_and_edge, server, set_rules};
+use super::edge_policies::{POLICY, relay_and_edge, server, set_rules};
 use super::world::{Agent, World, until};
-use crate::AdminRequest;
 use crate::membership::login::{AuthenticatedCaller, caller_of_secret};
 use crate::peer::delivery::Recipient;
 use crate::peer::export::ExportError;
+use crate::{AdminRequest, WritePermission};
 
 const SEGMENT: usize = 64 * 1024;
 
@@ -142,8 +142,6 @@ async fn a_server_that_is_behind_judges_by_the_newest_acls_and_changes_nothing()
         assert!(state.authorizer(&deleted).is_err() && state.authorizer(&kept).is_ok());
     }
     assert!(s3.cluster.read_for_change().await.is_err());
-    s1.cluster.propose(Command::Acl(AclCommand::TokenDelete(AclId(12)))).await.unwrap();
-    assert!(s3.cluster.read_own_node().await.unwrap().authorizer(&kept).is_err());
     for agent in [s3, s2, s1] {
         agent.stop().await;
     }
@@ -202,6 +200,41 @@ async fn a_server_that_reaches_only_a_follower_learns_of_a_revocation() {
     assert!(s3.cluster.replica.snapshot().authorizer(&deleted).is_ok(), "it has not applied that");
     assert!(s1.cluster.leader_term().is_some());
     for agent in [s3, s2, s1] {
+        agent.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_agent_has_the_leader_judge_a_permission() {
+    let (world, _network) = World::with_test_network();
+    let s1 = Agent::start(server(&world)).await;
+    set_rules(&s1, r#"service "web" { policy = "write" }"#).await;
+    let secret = "11111111-2222-3333-4444-555555555555";
+    let mut put = AclTokenPut::new(AclId(11), Some(SecretId::Open(secret.into())));
+    put.links.policies.push(POLICY);
+    let (s2, s3, disk) = add_two_voters(&world, &s1).await;
+    let (relay, edge) = relay_and_edge(&world, &s1).await;
+    fill_disk(&disk, &s1).await;
+    let caller = caller_of_secret(secret);
+    let permissions = [
+        WritePermission::Service(caller.clone(), "web".into()),
+        WritePermission::Service(caller.clone(), "db".into()),
+        WritePermission::Node(caller, "web".into()),
+        WritePermission::Unauthenticated,
+    ];
+    for (command, exists) in
+        [(AclCommand::TokenPut(put), true), (AclCommand::TokenDelete(AclId(11)), false)]
+    {
+        s1.cluster.propose(Command::Acl(command)).await.unwrap();
+        for agent in [&s3, &edge, &relay, &s2, &s1] {
+            let verdicts = agent.cluster.check_permissions(&permissions).await;
+            assert_eq!(verdicts, Ok(vec![exists, false, false, false]), "{}", agent.name());
+        }
+    }
+    s2.stop().await;
+    s1.stop().await;
+    for agent in [edge, relay, s3] {
+        assert!(agent.cluster.check_permissions(&permissions).await.is_err(), "{}", agent.name());
         agent.stop().await;
     }
 }

@@ -218,10 +218,11 @@ impl ConsulRequest<'_> {
 
     /// Returns the handle with which the caller changes this agent's registrations.
     pub fn registration(&self) -> Registration {
+        let caller = self.requester.caller.clone();
         let author = if self.uses_default_token() {
-            Author::DefaultToken
+            Author::DefaultToken(caller)
         } else {
-            Author::Caller(self.requester.caller.clone())
+            Author::Caller(caller)
         };
         self.frontend.registration.on_behalf_of(author)
     }

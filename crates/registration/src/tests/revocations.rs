@@ -1,19 +1,17 @@
 //! A change that has waited for the cluster reaches the catalog only if its client still may make it.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use remora_access::{
     AclCommand, AclTokenPut, Caller, DefaultPolicy, Denied, Links, PolicyPut, SecretId,
 };
 use remora_cluster::{Cluster, OwnToken};
-use remora_model::{AclId, Health, NodeName, unix_nanos};
-use remora_state::{Command, CommandRejected, Outcome, State};
+use remora_model::{AclId, CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef};
+use remora_state::{Command, CommandRejected, Outcome};
 
-use super::harness::{Harness, NODE, config, service, ttl};
+use super::harness::{Harness, NODE, service, ttl};
 use super::outages::until_sent;
 use super::persistence::{crash_copy, start_with_disk};
-use crate::author::Rights;
-use crate::plan::LocalRequest;
 use crate::{Author, Registration, RegistrationError};
 
 const WRITES: &str = r#"service "web" { policy = "write" }"#;
@@ -37,7 +35,7 @@ fn secret(id: AclId) -> String {
     format!("11111111-2222-3333-4444-{:012}", id.0)
 }
 
-/// Returns a cluster that denies by default. Its tokens expire after an hour.
+/// Returns a cluster that denies by default.
 async fn secured() -> Cluster {
     let cluster = Cluster::solo(NodeName::new(NODE).unwrap());
     change(&cluster, AclCommand::Enable { default: DefaultPolicy::Deny, created: 0 });
@@ -45,8 +43,6 @@ async fn secured() -> Cluster {
         set_rules(&cluster, id, WRITES);
         let put = AclTokenPut {
             links: Links { policies: vec![id], ..Links::default() },
-            created: unix_nanos(SystemTime::now()),
-            ttl: Some(Duration::from_hours(1)),
             ..AclTokenPut::new(id, Some(SecretId::Open(secret(id).into())))
         };
         cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
@@ -54,12 +50,12 @@ async fn secured() -> Cluster {
     cluster
 }
 
-fn author(id: AclId) -> Author {
-    Author::Caller(Caller::TokenHash(remora_identity::digest_of_secret(&secret(id))))
+fn caller(id: AclId) -> Caller {
+    Caller::TokenHash(remora_identity::digest_of_secret(&secret(id)))
 }
 
 fn client(harness: &Harness, id: AclId) -> Registration {
-    harness.registration.on_behalf_of(author(id))
+    harness.registration.on_behalf_of(Author::Caller(caller(id)))
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,11 +95,16 @@ async fn only_the_changes_of_a_client_that_has_lost_the_right_are_discarded() {
 
             let case = format!("{event}, crashes: {crashes}");
             assert!(harness.has("of-other"), "{case}");
-            assert_eq!((harness.has("new"), harness.has("removed")), (is_kept, !is_kept), "{case}");
-            for check in ["service:removed", "service:replaced"] {
-                let report = harness.registration.report(check, Health::Passing, String::new());
-                assert_eq!(report.await.is_ok(), !is_kept, "{case}: {check}");
-            }
+            assert_eq!(
+                harness.context.status_board.contains("presence/discarded"),
+                !is_kept,
+                "{case}"
+            );
+            assert_eq!(harness.has("new"), is_kept, "{case}");
+            assert!(!harness.has("removed"), "{case}");
+            let report =
+                harness.registration.report("service:replaced", Health::Passing, String::new());
+            assert_eq!(report.await.is_ok(), !is_kept, "{case}");
         }
     }
 }
@@ -128,45 +129,107 @@ async fn a_request_that_is_in_flight_when_the_connection_returns_is_denied() {
         drop(outage);
     };
     let (result, ()) = tokio::join!(app.register(service("new"), vec![], false), end_outage);
-    let is_denied =
-        matches!(result, Err(RegistrationError::Refused(CommandRejected::Denied(Denied::Token))));
+    let is_denied = matches!(
+        result,
+        Err(RegistrationError::Refused(CommandRejected::Denied(Denied::Permission)))
+    );
     assert!(is_denied && !harness.has("new"), "{result:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_default_token_may_be_replaced_during_an_outage() {
-    for is_replaced in [true, false] {
+async fn a_change_with_the_default_token_stays_if_that_or_its_successor_is_valid() {
+    for (is_deleted, successor, is_kept) in
+        [(true, secret(OTHER), true), (false, String::new(), true), (true, secret(APP), false)]
+    {
         let harness = Harness::enter(secured().await, vec![]).await;
-        harness.cluster.set_own_token(OwnToken::Default, &secret(APP));
         harness.cluster.cut(true);
         let outage = harness.cluster.hold().await;
-        let app = harness.registration.on_behalf_of(Author::DefaultToken);
+        let app = harness.registration.on_behalf_of(Author::DefaultToken(caller(APP)));
         app.register(service("new"), vec![], false).await.unwrap();
-        change(&harness.cluster, AclCommand::TokenDelete(APP));
-        if is_replaced {
-            harness.cluster.set_own_token(OwnToken::Default, &secret(OTHER));
+        if is_deleted {
+            change(&harness.cluster, AclCommand::TokenDelete(APP));
         }
+        harness.cluster.set_own_token(OwnToken::Default, &successor);
         drop(outage);
         until_sent(&harness).await;
-        assert_eq!(harness.has("new"), is_replaced);
+        assert_eq!(harness.has("new"), is_kept, "{successor:?}");
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_token_that_expires_during_an_outage_withdraws_nothing() {
-    let cluster = secured().await;
-    let local = config(vec![]).local_state().unwrap();
-    let def = service("new");
-    let request = LocalRequest::Register { def, checks: Vec::new(), replace_checks: false };
-    let permission = rights(&cluster.snapshot(), 0).permission_for(&author(APP), &request, &local);
-    assert_eq!(rights(&cluster.snapshot(), 0).check(&permission), Ok(()));
-    change(&cluster, AclCommand::TokenDelete(APP));
-    assert_eq!(rights(&cluster.snapshot(), 59).check(&permission), Err(Denied::Token));
-    assert_eq!(rights(&cluster.snapshot(), 61).check(&permission), Ok(()));
+fn check_of(instance: &str, id: &str) -> CheckDef {
+    let mut check = CheckDef::new(id, id, CheckKind::Ttl { ttl: Duration::from_secs(600) });
+    check.service_id = Some(instance.into());
+    check
 }
 
-/// Returns the rights as they are some minutes from now.
-fn rights(state: &State, minutes: u64) -> Rights<'_> {
-    let now = SystemTime::now() + Duration::from_mins(minutes);
-    Rights { state, node: NODE, default_caller: Caller::Nobody, now }
+#[tokio::test(start_paused = true)]
+async fn a_revoked_client_takes_no_valid_change_of_the_same_instance_with_it() {
+    let harness = Harness::enter(secured().await, vec![]).await;
+    let (revoked, valid) = (client(&harness, APP), client(&harness, OTHER));
+    for id in ["removed", "checked", "overwritten"] {
+        valid.register(service(id), vec![ttl(600)], false).await.unwrap();
+    }
+    harness.cluster.cut(true);
+    let outage = harness.cluster.hold().await;
+    let moved = |id| ServiceDef { port: 666, ..service(id) };
+    for id in ["rotated", "removed", "checked", "orphaned"] {
+        revoked.register(moved(id), vec![], false).await.unwrap();
+    }
+    for id in ["rotated", "extended"] {
+        valid.register(service(id), vec![], false).await.unwrap();
+    }
+    harness.registration.deregister("removed").await.unwrap();
+    valid.register_check(check_of("checked", "valid")).await.unwrap();
+    valid.register_check(check_of("orphaned", "orphan")).await.unwrap();
+    revoked.register_check(check_of("extended", "rogue")).await.unwrap();
+    valid.register_check(check_of("overwritten", "second")).await.unwrap();
+    revoked.register_check(check_of("overwritten", "service:overwritten")).await.unwrap();
+    change(&harness.cluster, AclCommand::TokenDelete(APP));
+    harness.cluster.cut(false);
+    drop(outage);
+    until_sent(&harness).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    let state = harness.state();
+    let node = Folded::new(NODE);
+    let instances = state.instances_on_node(&node).filter(|row| &*row.def.name == "web");
+    let mut instances: Vec<_> = instances.map(|row| (&*row.def.id, row.def.port)).collect();
+    instances.sort_unstable();
+    assert_eq!(instances, ["checked", "extended", "overwritten", "rotated"].map(|id| (id, 8080)));
+    for (check, exists) in [
+        ("valid", true),
+        ("second", true),
+        ("service:checked", true),
+        ("service:overwritten", true),
+        ("rogue", false),
+        ("orphan", false),
+    ] {
+        let report = valid.report(check, Health::Passing, String::new()).await;
+        assert_eq!((report.is_ok(), harness.status(check).is_some()), (exists, exists), "{check}");
+    }
+    let check = state.check(&node, "service:overwritten").unwrap();
+    assert_eq!(&*check.def.name, "Service 'web' check");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_discarded_registration_keeps_a_pending_result_and_maintenance() {
+    let harness = Harness::enter(secured().await, vec![]).await;
+    let (revoked, valid) = (client(&harness, APP), client(&harness, OTHER));
+    valid.register(service("web"), vec![ttl(600)], false).await.unwrap();
+    valid.report("service:web", Health::Passing, String::new()).await.unwrap();
+    harness.cluster.cut(true);
+    let outage = harness.cluster.hold().await;
+    revoked.register(service("web"), vec![ttl(600)], false).await.unwrap();
+    valid.report("service:web", Health::Critical, String::new()).await.unwrap();
+    let maintenance = "_service_maintenance:web";
+    let check = CheckDef { kind: CheckKind::Maintenance, ..check_of("web", maintenance) };
+    revoked.register_check(check).await.unwrap();
+    change(&harness.cluster, AclCommand::TokenDelete(APP));
+    harness.cluster.cut(false);
+    drop(outage);
+    until_sent(&harness).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    assert_eq!(harness.status("service:web"), Some(Health::Critical));
+    assert_eq!(harness.status(maintenance), Some(Health::Critical));
 }

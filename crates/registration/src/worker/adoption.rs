@@ -71,11 +71,9 @@ impl Worker {
         self.find_credentials(state);
         self.local.unsent_results.extend(self.persisted.previous_results());
         let previous = self.persisted.previous_pending();
-        for row in &previous.pending {
-            self.local.pending.insert(row.clone());
-            for permission in previous.permissions_of(row) {
-                self.local.pending.require(row.clone(), permission);
-            }
+        previous.pending.iter().for_each(|row| self.local.pending.insert(row.clone()));
+        for (subject, change) in previous.changes() {
+            self.local.pending.insert_change(subject, change);
         }
         for edit in previous.edits(&self.local, state) {
             self.edit(edit);

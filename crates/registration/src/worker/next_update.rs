@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::time::Instant;
 
+use remora_access::Denied;
 use remora_cluster::ProposeError;
 use remora_lifecycle::{Gate, Level, subject};
 use remora_model::{NodeId, Role, Source};
@@ -92,16 +93,17 @@ impl Worker {
         } else {
             self.persisted.persist_first(&self.local, &catalog_update.edits).boxed()
         };
-        let unconfirmed = self.unconfirmed(&catalog_update, &state);
-        let has_pending_rows = catalog_update.has_pending_rows;
+        let unconfirmed = self.unconfirmed(&catalog_update);
+        let verdict = catalog_update.withdrawn.clone();
         let proposal = async move {
             persisted.await;
-            match revocations::confirm(&cluster, &unconfirmed).await {
-                Ok(Outcome::Done) => cluster.update_node(ops, withdraws).await,
-                // A request that cannot be judged yet becomes pending, as in an outage.
-                Err(_) if !has_pending_rows => Err(ProposeError::NoLeader),
-                verdict => verdict,
+            let withdrawn = revocations::find_withdrawn(&cluster, unconfirmed).await?;
+            if !withdrawn.is_empty() {
+                // Only this future sets it.
+                let _ = verdict.set(withdrawn);
+                return Ok(Outcome::Refused(Denied::Permission.into()));
             }
+            cluster.update_node(ops, withdraws).await
         };
         Some((catalog_update, Box::pin(proposal)))
     }
@@ -169,8 +171,9 @@ impl Worker {
         let (scope, node_create) = self.adopt(state);
         // The previous run's checks are adopted now, and each new one is persisted before it is
         // sent. So with a disk, the list of approved checks is complete, and other checks in the
-        // catalog are no longer trusted.
-        self.local.approved_checks.complete |= self.persisted.has_disk();
+        // catalog are no longer trusted. Those of pending rows are adopted once these are sent.
+        self.local.approved_checks.complete |=
+            self.persisted.has_disk() && !self.local.pending.has_due();
         if node_create.is_some() && has_all_api_rows(&self.local, state, &scope) {
             self.set_node_create(node_create);
         }

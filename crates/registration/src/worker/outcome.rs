@@ -26,7 +26,10 @@ impl Worker {
             self.sync.stalled_since = None;
         }
         if catalog_update.has_pending_rows {
-            return self.handle_pending_outcome(result);
+            return match catalog_update.withdrawn.get() {
+                Some(withdrawn) => self.discard_changes(withdrawn),
+                None => self.handle_pending_outcome(result),
+            };
         }
         let error = match result {
             Ok(Outcome::Refused(refusal)) => self.refused(&mut catalog_update, refusal),

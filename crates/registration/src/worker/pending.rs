@@ -5,6 +5,7 @@
 //! and learns of a refusal.
 
 use std::collections::BTreeSet;
+use std::iter::zip;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,14 +15,15 @@ use tokio::time::Instant;
 use remora_cluster::ProposeError;
 use remora_lifecycle::{Level, subject};
 use remora_model::{CheckKind, limits};
-use remora_state::{CommandRejected, Outcome, State};
+use remora_state::{Outcome, State};
 
 use super::Worker;
 use crate::RegistrationError;
 use crate::catalog_update::{CatalogUpdate, Pending};
 use crate::local_state::{Check, Edit};
-use crate::pending_rows::{Row, Sent};
+use crate::pending_rows::{Change, Row, Sent};
 use crate::plan::plan;
+use crate::scope::LastComparison;
 
 /// How long requests wait for a cluster that does not respond. It covers an election, and is less
 /// than the timeouts of usual clients.
@@ -35,6 +37,15 @@ const MAX_LISTED: usize = 8;
 pub(super) fn is_outage(error: &RegistrationError) -> bool {
     use ProposeError::{NoLeader, NoQuorum, Unknown};
     matches!(error, RegistrationError::Cluster(NoLeader | NoQuorum | Unknown(_)))
+}
+
+/// Returns the first of these rows, for the status.
+pub(super) fn list_rows(rows: &BTreeSet<Row>) -> String {
+    let ids: Vec<String> = rows.iter().take(MAX_LISTED).map(Row::to_string).collect();
+    match rows.len() - ids.len() {
+        0 => ids.join(", "),
+        more => format!("{} and {more} more", ids.join(", ")),
+    }
 }
 
 impl Worker {
@@ -120,13 +131,13 @@ impl Worker {
         if self.local.pending.rows().len() >= max {
             return Err(RegistrationError::Limit { what: "pending registrations", max });
         }
-        let permission = self.permission_for(pending, state);
+        let permission = pending.permission(&self.local);
         for edit in edits {
-            for row in Row::of(&edit, &self.local) {
-                self.local.pending.insert(row.clone());
-                if let Some(permission) = &permission {
-                    self.local.pending.require(row, permission.clone());
-                }
+            for (subject, row) in
+                zip(Row::subjects(&edit, &self.local), Row::of(&edit, &self.local))
+            {
+                let change = Change { row, permission: permission.clone() };
+                self.local.pending.insert_change(subject, change);
             }
             self.edit(self.local.updated(edit));
         }
@@ -158,13 +169,18 @@ impl Worker {
 
     pub(super) fn handle_pending_outcome(&mut self, result: Result<Outcome, ProposeError>) {
         match result {
-            Ok(Outcome::Refused(refusal)) => self.handle_pending_refusal(refusal),
-            // The agent reaches the leader, but lacks its ACLs. Rows that need none, and the results
-            // of checks, must not wait for those.
-            Err(ProposeError::NotSynced) => self.resend_one_by_one(),
+            Ok(Outcome::Refused(refusal)) => {
+                if self.local.pending.finish(Sent::Refused).len() == 1 {
+                    self.sync.resend_after = Instant::now() + RESEND_PAUSE;
+                }
+                self.failures.inc();
+                self.sync.refusal = Some(refusal);
+            }
             Ok(_) => {
                 self.sync.backoff.reset();
                 self.sync.unseen.extend(self.local.pending.finish(Sent::Applied));
+                // Comparisons have skipped these rows, of which the catalog may have more than was sent.
+                self.sync.last = LastComparison::default();
                 // After a crash, a removal that still seems pending would undo a later registration.
                 self.persisted.save(&self.local);
             }
@@ -183,27 +199,6 @@ impl Worker {
         self.publish_pending();
     }
 
-    fn handle_pending_refusal(&mut self, refusal: CommandRejected) {
-        let state = self.cluster.own_node_snapshot();
-        let withdrawn = match refusal {
-            CommandRejected::Denied(_) => self.withdrawn_rows(&state),
-            _ => BTreeSet::new(),
-        };
-        if withdrawn.is_empty() {
-            self.sync.refusal = Some(refusal);
-            return self.resend_one_by_one();
-        }
-        self.local.pending.finish(Sent::Failed);
-        self.discard(&withdrawn, &state);
-    }
-
-    fn resend_one_by_one(&mut self) {
-        if self.local.pending.finish(Sent::Refused).len() == 1 {
-            self.sync.resend_after = Instant::now() + RESEND_PAUSE;
-        }
-        self.failures.inc();
-    }
-
     /// Shows the pending rows to readers of this agent's API, and in the status.
     pub(super) fn publish_pending(&mut self) {
         let pending = self.local.pending.rows();
@@ -220,11 +215,7 @@ impl Worker {
         if pending.is_empty() {
             return self.context.status_board.clear(subject::PENDING);
         }
-        let ids: Vec<String> = pending.iter().take(MAX_LISTED).map(Row::to_string).collect();
-        let mut text = format!("pending changes, which the catalog lacks: {}", ids.join(", "));
-        if pending.len() > ids.len() {
-            text += &format!(" and {} more", pending.len() - ids.len());
-        }
+        let mut text = format!("pending changes, which the catalog lacks: {}", list_rows(pending));
         if let Some(refusal) = &self.sync.refusal {
             text += &format!(". The catalog has rejected them: {refusal}");
         }

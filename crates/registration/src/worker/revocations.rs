@@ -1,63 +1,54 @@
 //! Discards the changes of clients whose permission was withdrawn while this agent was cut off.
 //!
-//! After an outage, the connection is back before the replica has caught up. So a command with such
-//! changes first waits for the leader's ACLs. Other commands need only the connection.
+//! A change takes effect when the cluster gets it, so its permission must hold then. The changes of
+//! other clients stay, also those of the same instance.
 
 use std::collections::BTreeSet;
-use std::time::SystemTime;
+use std::time::Duration;
 
-use remora_cluster::{Cluster, OwnToken, ProposeError, ReadError};
+use remora_cluster::{Cluster, OwnToken, ProposeError};
+use remora_lifecycle::{Level, subject};
 use remora_model::Source;
-use remora_state::{Outcome, State};
+use remora_state::State;
 
 use super::Worker;
-use crate::author::{Permission, Rights};
-use crate::catalog_update::{CatalogUpdate, Pending};
-use crate::local_state::Edit;
-use crate::pending_rows::Row;
+use super::pending::list_rows;
+use crate::author::Permission;
+use crate::catalog_update::CatalogUpdate;
+use crate::local_state::{Edit, Service};
+use crate::pending_rows::{Row, Sent};
 use crate::plan::LocalRequest;
 use crate::reload::configure;
 use crate::scope::LastComparison;
 
-fn rights<'a>(cluster: &'a Cluster, state: &'a State) -> Rights<'a> {
-    Rights {
-        state,
-        node: cluster.name().as_str(),
-        default_caller: cluster.own_token_caller(OwnToken::Default),
-        now: SystemTime::now(),
-    }
-}
+/// How long the status reports a discard. Nothing shows whether the changes are still wanted.
+const REPORT_TIME: Duration = Duration::from_hours(1);
 
-/// Judges the permissions by the leader's ACLs. Returns `Outcome::Done` if all still hold, and
-/// `ProposeError::NotSynced` if there is a leader, but this agent cannot catch up with it.
-pub(super) async fn confirm(
+/// Returns the permissions that the leader no longer grants.
+pub(super) async fn find_withdrawn(
     cluster: &Cluster,
-    permissions: &[Permission],
-) -> Result<Outcome, ProposeError> {
+    mut permissions: Vec<Permission>,
+) -> Result<Vec<Permission>, ProposeError> {
     if permissions.is_empty() {
-        return Ok(Outcome::Done);
+        return Ok(permissions);
     }
-    let state = cluster.read_own_node().await.map_err(|error| match error {
-        ReadError::NotSynced => ProposeError::NotSynced,
-        _ => ProposeError::NoLeader,
-    })?;
-    let rights = rights(cluster, &state);
-    Ok(match permissions.iter().try_for_each(|permission| rights.check(permission)) {
-        Ok(()) => Outcome::Done,
-        Err(denied) => Outcome::Refused(denied.into()),
-    })
+    permissions.dedup();
+    let default_caller = cluster.own_token_caller(OwnToken::Default);
+    let alternatives = |permission: &Permission| permission.alternatives(&default_caller);
+    let asked: Vec<_> = permissions.iter().flat_map(alternatives).collect();
+    let verdicts = cluster.check_permissions(&asked).await.map_err(|_| ProposeError::NoLeader)?;
+    let mut verdicts = verdicts.into_iter();
+    permissions.retain(|permission| {
+        let own = verdicts.by_ref().take(alternatives(permission).len());
+        own.filter(|holds| *holds).count() == 0
+    });
+    Ok(permissions)
 }
 
 impl Worker {
-    /// Returns the permission on which a request relies, unless it is the agent's own.
-    pub(super) fn permission_for(&self, pending: &Pending, state: &State) -> Option<Permission> {
-        let author = pending.author.as_ref()?;
-        Some(rights(&self.cluster, state).permission_for(author, &pending.request, &self.local))
-    }
-
-    /// Returns the permissions that [`confirm`] must judge before a command is sent. A new request
+    /// Returns the permissions that the leader must confirm before a command is sent. A new request
     /// needs that too while the agent is cut off: its command is in flight when the connection returns.
-    pub(super) fn unconfirmed(&self, update: &CatalogUpdate, state: &State) -> Vec<Permission> {
+    pub(super) fn unconfirmed(&self, update: &CatalogUpdate) -> Vec<Permission> {
         if update.has_pending_rows {
             return self.local.pending.permissions_in_flight().cloned().collect();
         }
@@ -65,7 +56,7 @@ impl Worker {
             return Vec::new();
         }
         let changes = update.requests.iter().filter(|pending| pending.may_be_kept());
-        changes.filter_map(|pending| self.permission_for(pending, state)).collect()
+        changes.filter_map(|pending| pending.permission(&self.local)).collect()
     }
 
     /// Keeps the content of an applied config, because a client can replace its services.
@@ -75,71 +66,117 @@ impl Worker {
         }
     }
 
-    /// Returns the pending rows that rely on a withdrawn permission. The state must be current: an
-    /// older one may lack a valid token.
-    pub(super) fn withdrawn_rows(&self, state: &State) -> BTreeSet<Row> {
-        let rights = rights(&self.cluster, state);
-        let mut withdrawn = BTreeSet::new();
-        for (row, permissions) in self.local.pending.permissions() {
-            if permissions.iter().any(|permission| rights.check(permission).is_err()) {
-                withdrawn.insert(row.clone());
-            }
+    /// Undoes the pending changes that rely on these permissions, in place of the outcome of their
+    /// command. Results of TTL checks stay: they expire anyway.
+    pub(super) fn discard_changes(&mut self, withdrawn: &[Permission]) {
+        self.local.pending.finish(Sent::Failed);
+        let state = self.cluster.own_node_snapshot();
+        let subjects = self.subjects_to_undo(withdrawn, &state);
+        if subjects.is_empty() {
+            return;
         }
-        // An instance that returns without its checks would count as healthy.
-        let checks = state.checks_on_node(&self.local.folded);
-        let of_withdrawn = checks.filter(|check| withdrawn.contains(&Row::of_check(&check.def)));
-        let removals: Vec<Row> =
-            of_withdrawn.map(|check| Row::Check(check.def.id.clone())).collect();
-        withdrawn
-            .extend(removals.into_iter().filter(|row| self.local.pending.rows().contains(row)));
-        withdrawn
-    }
-
-    /// Gives the rows of the config their definitions back, and leaves the others to the next
-    /// comparison, which adopts what the catalog has. Results of TTL checks stay: they expire anyway.
-    pub(super) fn discard(&mut self, rows: &BTreeSet<Row>, state: &State) {
-        self.local.pending.remove(rows);
-        for row in rows {
-            match row {
-                Row::Service(id) => {
-                    if self.local.service(id).is_some_and(|it| it.source == Source::Api) {
-                        self.forget(Edit::RemoveService(id.clone()), row);
-                    }
-                }
-                Row::Check(id) => {
-                    if self.local.check(id).is_some_and(|it| it.source != Source::Config) {
-                        self.forget(Edit::RemoveCheck(id.clone()), row);
-                    }
-                }
-                Row::Result(_) => {}
-            }
+        self.local.pending.discard(&subjects);
+        for subject in &subjects {
+            self.undo(subject, &state);
         }
         let configured = self.local.configured.clone();
-        for edit in configure(&self.local, state, &configured).unwrap_or_default() {
-            // The pending changes of other clients stay.
-            if !self.local.pending.has_edit(&edit, &self.local) {
+        for edit in configure(&self.local, &state, &configured).unwrap_or_default() {
+            let changed = [Row::subjects(&edit, &self.local), Row::of(&edit, &self.local)].concat();
+            if changed.iter().any(|row| subjects.contains(row)) {
                 self.edit(edit);
             }
         }
-        tracing::warn!(
-            changes = Vec::from_iter(rows.iter().map(Row::to_string)).join(", "),
-            "discarding pending changes, because their client may no longer make them. Make them \
-             again with a valid token"
-        );
         // The checks that were replaced or removed are only in the catalog now. It is trusted for one
         // comparison, as it is with a new disk.
         self.local.approved_checks.complete = false;
         self.sync.last = LastComparison::default();
         self.sync.is_dirty = true;
         self.persisted.touch();
+        self.publish_pending();
+        self.report_discard(&subjects);
     }
 
-    /// Removes a row from the local state. A check that was registered again without a change stays
+    fn subjects_to_undo(&self, withdrawn: &[Permission], state: &State) -> BTreeSet<Row> {
+        let changes = self.local.pending.changes();
+        let mut subjects = BTreeSet::new();
+        for (subject, change) in changes {
+            if change.permission.as_ref().is_some_and(|own| withdrawn.contains(own)) {
+                subjects.insert(subject.clone());
+            }
+        }
+        // Without their instance, the changes of its checks cannot be sent. And an instance that returns
+        // without the checks which were removed with it would count as healthy.
+        for (subject, change) in changes {
+            let Row::Check(id) = subject else { continue };
+            let loses_instance = match &change.row {
+                Row::Service(instance) => {
+                    subjects.contains(&change.row)
+                        && state.instance(&self.local.folded, instance).is_none()
+                }
+                _ => state.check(&self.local.folded, id).is_some_and(|check| {
+                    check.def.service_id.is_some() && subjects.contains(&Row::of_check(&check.def))
+                }),
+            };
+            if loses_instance {
+                subjects.insert(subject.clone());
+            }
+        }
+        subjects
+    }
+
+    /// Takes back what a client has registered. The next comparison adopts whatever the local state then
+    /// lacks. What the catalog has too is not removed, because other clients may have changed its checks
+    /// or reported to them.
+    fn undo(&mut self, subject: &Row, state: &State) {
+        match subject {
+            Row::Service(id) => {
+                let Some(service) = self.local.service(id) else { return };
+                if let Some(row) = state.instance(&self.local.folded, id) {
+                    self.edit(Edit::PutService(Service {
+                        def: (*row.def).clone(),
+                        source: row.source,
+                    }));
+                } else if service.source == Source::Api {
+                    self.forget(Edit::RemoveService(id.clone()));
+                }
+            }
+            Row::Check(id) => {
+                let Some(check) = self.local.check(id) else { return };
+                let is_in_catalog =
+                    state.check(&self.local.folded, id).is_some_and(|row| *row.def == check.def);
+                if check.source != Source::Config && !is_in_catalog {
+                    self.forget(Edit::RemoveCheck(id.clone()));
+                }
+            }
+            Row::Result(_) => {}
+        }
+    }
+
+    /// Applies a removal to the local state. A check that was registered again without a change stays
     /// approved: no program is run on the catalog's word alone.
-    fn forget(&mut self, removal: Edit, row: &Row) {
-        let checks = self.local.checks().filter(|check| Row::of_check(&check.def) == *row);
+    fn forget(&mut self, removal: Edit) {
+        let removed = Row::subjects(&removal, &self.local);
+        let checks =
+            self.local.checks().filter(|check| removed.contains(&Row::Check(check.def.id.clone())));
         let checks: Vec<_> = checks.map(|check| check.def.clone()).collect();
         self.edit(removal);
         checks.iter().for_each(|def| self.local.approved_checks.note(def));
+    }
+
+    fn report_discard(&self, subjects: &BTreeSet<Row>) {
+        let text = format!(
+            "discarding pending changes, because their client may no longer make them: {}. Make them \
+             again with a valid token",
+            list_rows(subjects)
+        );
+        tracing::warn!("{text}");
+        let status_board = self.context.status_board.clone();
+        status_board.set(subject::DISCARDED, Level::Warning, text.clone());
+        self.context.spawn_until_shutdown("discard report", async move {
+            tokio::time::sleep(REPORT_TIME).await;
+            if status_board.get(subject::DISCARDED).is_some_and(|entry| entry.text == text) {
+                status_board.clear(subject::DISCARDED);
+            }
+        });
     }
 }

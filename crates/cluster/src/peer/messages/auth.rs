@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use remora_access::{AclToken, Caller};
+use remora_access::{AclToken, Caller, Level, RequiredPermission, Resource};
+use remora_state::State;
 
 use crate::peer::error::{ProposeError, ReadError};
 
@@ -124,4 +125,24 @@ pub enum JwtLoginError {
     Wrong(String),
     #[error("no cluster leader")]
     NoLeader,
+}
+
+/// The permission on which a client's change of an agent's registrations relies. Agents store it too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WritePermission {
+    /// The cluster requires no authentication.
+    Unauthenticated,
+    Service(Caller, Arc<str>),
+    Node(Caller, Arc<str>),
+}
+
+impl WritePermission {
+    pub fn holds(&self, state: &State) -> bool {
+        let (caller, resource, name) = match self {
+            WritePermission::Unauthenticated => return !state.requires_authentication(),
+            WritePermission::Service(caller, name) => (caller, Resource::Service, name),
+            WritePermission::Node(caller, name) => (caller, Resource::Node, name),
+        };
+        state.authorize(caller, RequiredPermission::Rule(resource, name, Level::Write)).is_ok()
+    }
 }
