@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use remora_client::{Client, Delivery};
+use remora_lifecycle::subject;
+use remora_text::printable;
 
 use super::polling::POLL_INTERVAL;
 
@@ -18,7 +20,13 @@ pub(super) async fn is_delivered(api: &Client, delivery: Delivery) -> bool {
             let status = api.status().await.ok()?;
             // An agent without a disk that has restarted in the outage has nothing pending either.
             if !status.changes_pending && status.leader.is_some() {
-                return Some(());
+                // A change that was discarded is no longer pending either.
+                let mut board = status.board.iter().flatten();
+                let Some(entry) = board.find(|entry| entry.subject == subject::DISCARDED) else {
+                    return Some(());
+                };
+                note!("remora: warning: {}", printable(&entry.text));
+                return None;
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -41,14 +41,18 @@ pub async fn admit(
     let unavailable = |why: String| {
         Admission::Answered(build_response(StatusCode::SERVICE_UNAVAILABLE, TEXT, why))
     };
+    // The empty state of a starting agent would seem to require no authentication.
+    let is_protected = match parts.cluster.synced().await {
+        Ok(state) => state.requires_authentication(),
+        Err(error) => return unavailable(error.to_string()),
+    };
     // Without a token, the request cannot go to a server while this agent's keys are on their way.
     if credential == Credential::Host
-        && parts.cluster.snapshot().requires_authentication()
+        && is_protected
         && let Err(error) = parts.cluster.wait_for_keys().await
     {
         return unavailable(error.to_string());
     }
-    let is_protected = parts.cluster.snapshot().requires_authentication();
     match parts.forwarder.is_needed(&Subject::Keys).await {
         Ok(false) => match parts.caller(&credential).await {
             Ok(caller) => Admission::Local(caller),

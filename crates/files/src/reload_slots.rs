@@ -78,6 +78,10 @@ pub(super) async fn acquire(
 ) -> Result<Option<Slot>, SlotError> {
     let mut lost_since = None;
     loop {
+        // A starting edge cannot see the queue yet. It would reach the front, and hold up all others.
+        if cluster.awaits_keys() {
+            cluster.until_synced().await;
+        }
         let slot = Slot::new(cluster, slots);
         let error = match slot.enter(slots).await {
             Ok(()) => match slot.reach_front(slots, &waiting).await {

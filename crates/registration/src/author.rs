@@ -76,7 +76,7 @@ impl Permission {
 
 fn takes_out_of_service(request: &LocalRequest) -> bool {
     match request {
-        LocalRequest::Deregister(_) | LocalRequest::Drain => true,
+        LocalRequest::Deregister(_) => true,
         LocalRequest::RegisterCheck(def) => def.kind == CheckKind::Maintenance,
         _ => false,
     }

@@ -20,12 +20,15 @@ pub(super) struct Pending {
     pub(super) answer: Option<Answer>,
     /// `None` if the request relies on no permission that the cluster could withdraw.
     pub(super) author: Option<Author>,
+    /// The agent had no leader when the request arrived, or was starting, so it may have authorized the
+    /// request by outdated ACLs.
+    pub(super) is_unconfirmed: bool,
 }
 
 impl Pending {
     /// Returns a request of the agent itself.
     pub(super) fn own(request: LocalRequest) -> Pending {
-        Pending { request, answer: None, author: None }
+        Pending { request, answer: None, author: None, is_unconfirmed: false }
     }
 
     /// Returns the permission on which the request relies. `local` must not include it yet.

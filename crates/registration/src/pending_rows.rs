@@ -103,6 +103,8 @@ pub(super) struct Change {
     pub(super) row: Row,
     /// `None` if it relies on no permission that the cluster could withdraw.
     pub(super) permission: Option<Permission>,
+    /// It registers an instance whose removal was pending. That returns if the change is discarded.
+    pub(super) follows_removal: bool,
 }
 
 /// Changes by their [subjects](Row::subjects). Several clients may have changed parts of one row.

@@ -316,8 +316,13 @@ impl PersistedServices {
         }
         let permission = self.is_unauthenticated.then_some(Permission::UNAUTHENTICATED);
         let rows = self.pending.iter().filter(|row| !matches!(row, Row::Result(_)));
-        rows.map(|row| (row.clone(), Change { row: row.clone(), permission: permission.clone() }))
-            .collect()
+        rows.map(|row| {
+            (
+                row.clone(),
+                Change { row: row.clone(), permission: permission.clone(), follows_removal: false },
+            )
+        })
+        .collect()
     }
 
     /// Adds what the edits register. A changed definition is kept in both forms, the newer one

@@ -300,7 +300,14 @@ impl Worker {
                     && !self.cluster.own_node_snapshot().requires_authentication();
                 let author =
                     if is_unauthenticated { Some(Author::Unauthenticated) } else { author };
-                self.queue.push_back(Pending { request, answer: Some(answer), author });
+                let is_unconfirmed = author.is_some()
+                    && (self.cluster.cluster_status().leader.is_none() || !self.sync.compared);
+                self.queue.push_back(Pending {
+                    request,
+                    answer: Some(answer),
+                    author,
+                    is_unconfirmed,
+                });
             }
             Request::Report { check, status, output, answer } => {
                 self.report(&check, status, output, answer);

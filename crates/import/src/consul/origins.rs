@@ -133,8 +133,23 @@ impl Origins {
     /// were equal.
     pub(super) fn is_edited(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         let pair = in_remora.find(item).zip(self.counterparts.get(&name(item)));
-        // The write of a query returns no index, so an import's own would pass for an edit.
-        item.kind != Kind::Query && pair.is_some_and(|(old, copy)| old.modified > copy.modified)
+        let Some((old, copy)) = pair else { return false };
+        // The write of a query returns no index, so an import's own would pass for an edit. Only the
+        // removal of its token shows.
+        if item.kind == Kind::Query {
+            return !item.text("Token").is_empty() && old.text("Token").is_empty();
+        }
+        old.modified > copy.modified
+    }
+
+    /// Returns whether Remora's copy still is what was last copied, but for its description.
+    pub(super) fn is_only_described(&self, item: &Item, in_remora: &Present<'_>) -> bool {
+        let Some(mut copy) = in_remora.find(item).cloned() else { return false };
+        copy.body.remove("Description");
+        copy.body.extend(
+            item.body.get("Description").map(|text| ("Description".to_owned(), text.clone())),
+        );
+        self.is_current(&copy)
     }
 
     /// Records that Remora's item with this id and `Item::modified` is equal to Consul's.

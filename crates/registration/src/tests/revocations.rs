@@ -128,7 +128,13 @@ async fn a_request_that_is_in_flight_when_the_connection_returns_is_denied() {
         change(&harness.cluster, AclCommand::TokenDelete(APP));
         drop(outage);
     };
-    let (result, ()) = tokio::join!(app.register(service("new"), vec![], false), end_outage);
+    let queued = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        app.register(service("queued"), vec![], false).await
+    };
+    let (result, queued, ()) =
+        tokio::join!(app.register(service("new"), vec![], false), queued, end_outage);
+    assert!(queued.is_err() && !harness.has("queued"), "{queued:?}");
     let is_denied = matches!(
         result,
         Err(RegistrationError::Refused(CommandRejected::Denied(Denied::Permission)))
@@ -179,6 +185,9 @@ async fn a_revoked_client_takes_no_valid_change_of_the_same_instance_with_it() {
         valid.register(service(id), vec![], false).await.unwrap();
     }
     harness.registration.deregister("removed").await.unwrap();
+    for _ in 0..2 {
+        revoked.register(moved("removed"), vec![], false).await.unwrap();
+    }
     valid.register_check(check_of("checked", "valid")).await.unwrap();
     valid.register_check(check_of("orphaned", "orphan")).await.unwrap();
     revoked.register_check(check_of("extended", "rogue")).await.unwrap();

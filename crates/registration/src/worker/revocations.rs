@@ -14,7 +14,7 @@ use remora_state::State;
 use super::Worker;
 use super::pending::list_rows;
 use crate::author::Permission;
-use crate::catalog_update::CatalogUpdate;
+use crate::catalog_update::{CatalogUpdate, Pending};
 use crate::local_state::{Edit, Service};
 use crate::pending_rows::{Row, Sent};
 use crate::plan::LocalRequest;
@@ -37,6 +37,9 @@ pub(super) async fn find_withdrawn(
     let alternatives = |permission: &Permission| permission.alternatives(&default_caller);
     let asked: Vec<_> = permissions.iter().flat_map(alternatives).collect();
     let verdicts = cluster.check_permissions(&asked).await.map_err(|_| ProposeError::NoLeader)?;
+    if verdicts.len() != asked.len() {
+        return Err(ProposeError::NoLeader);
+    }
     let mut verdicts = verdicts.into_iter();
     permissions.retain(|permission| {
         let own = verdicts.by_ref().take(alternatives(permission).len());
@@ -46,16 +49,16 @@ pub(super) async fn find_withdrawn(
 }
 
 impl Worker {
-    /// Returns the permissions that the leader must confirm before a command is sent. A new request
-    /// needs that too while the agent is cut off: its command is in flight when the connection returns.
+    /// Returns the permissions that the leader must confirm before a command is sent. A request that
+    /// has arrived during an outage needs that too if it is not pending yet when the connection returns.
     pub(super) fn unconfirmed(&self, update: &CatalogUpdate) -> Vec<Permission> {
         if update.has_pending_rows {
             return self.local.pending.permissions_in_flight().cloned().collect();
         }
-        if self.cluster.cluster_status().leader.is_some() {
-            return Vec::new();
-        }
-        let changes = update.requests.iter().filter(|pending| pending.may_be_kept());
+        let changes = update
+            .requests
+            .iter()
+            .filter(|pending| pending.is_unconfirmed && pending.may_be_kept());
         changes.filter_map(|pending| pending.permission(&self.local)).collect()
     }
 
@@ -71,10 +74,12 @@ impl Worker {
     pub(super) fn discard_changes(&mut self, withdrawn: &[Permission]) {
         self.local.pending.finish(Sent::Failed);
         let state = self.cluster.own_node_snapshot();
-        let subjects = self.subjects_to_undo(withdrawn, &state);
-        if subjects.is_empty() {
+        let discarded = self.subjects_to_undo(withdrawn, &state);
+        if discarded.is_empty() {
             return;
         }
+        self.repeat_deregistrations(&discarded, &state);
+        let subjects = self.subjects_to_undo(withdrawn, &state);
         self.local.pending.discard(&subjects);
         for subject in &subjects {
             self.undo(subject, &state);
@@ -93,7 +98,22 @@ impl Worker {
         self.sync.is_dirty = true;
         self.persisted.touch();
         self.publish_pending();
-        self.report_discard(&subjects);
+        self.report_discard(&discarded);
+    }
+
+    /// Removes the instances again that a discarded registration has brought back. A revoked app may
+    /// keep registering itself after an operator has removed it.
+    fn repeat_deregistrations(&mut self, discarded: &BTreeSet<Row>, state: &State) {
+        for subject in discarded {
+            let change = self.local.pending.changes().get(subject);
+            if let Row::Service(id) = subject
+                && change.is_some_and(|change| change.follows_removal)
+                && let Err(error) =
+                    self.keep(&Pending::own(LocalRequest::Deregister(id.clone())), state)
+            {
+                tracing::warn!(instance = &**id, %error, "cannot repeat a pending deregistration");
+            }
+        }
     }
 
     fn subjects_to_undo(&self, withdrawn: &[Permission], state: &State) -> BTreeSet<Row> {

@@ -31,6 +31,11 @@ pub(super) fn find(
     }
     let may_undo_edit = match present.action(item) {
         Action::Keep(_) | Action::Create => false,
+        Action::Update(_)
+            if item.kind != Kind::Query && origins.is_only_described(item, present) =>
+        {
+            false
+        }
         Action::Update(_) | Action::Fill => !gains::narrows(item, present, items, copied, allows),
         // Whatever its rules, it may have a secret that was replaced.
         Action::Replace(_) => true,
@@ -216,6 +221,25 @@ mod tests {
         assert_eq!(verdict(&policy("p", ALL), &items, &Origins::default()), None, "a first import");
         origins.set_counterpart(&items[0], &items[0].id, items[0].modified);
         assert_eq!(verdict(&policy("p", ALL), &items, &origins), None, "an import's own update");
+    }
+
+    #[test]
+    fn a_new_description_holds_up_no_change_in_consul() {
+        let policies = [policy("all", ALL), policy("app", APP)];
+        let origins = imported(&[token("t", &["app"])]);
+        let mut described = edited(token("t", &["app"]));
+        described.body.insert("Description".to_owned(), "new".into());
+        let items = [policies.as_slice(), &[described]].concat();
+        assert_eq!(verdict(&token("t", &["all"]), &items, &origins), None);
+    }
+
+    #[test]
+    fn a_query_does_not_get_its_removed_token_back() {
+        let query =
+            |token: &str| Item::new(Kind::Query, json!({ "ID": "1", "Name": "q", "Token": token }));
+        let origins = imported(&[query("secret")]);
+        assert_eq!(verdict(&query("secret"), &[query("")], &origins), Some(EDITED));
+        assert_eq!(verdict(&query(""), &[query("secret")], &origins), None);
     }
 
     #[test]
