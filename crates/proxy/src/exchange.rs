@@ -9,6 +9,7 @@ mod timers;
 pub(crate) mod transfer;
 pub(crate) mod tunnel;
 pub(crate) mod turns;
+mod unread;
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -3,12 +3,13 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 
 use super::convert;
+use super::unread::Unread;
 use crate::message::failure::Failure;
 use crate::message::head::{Head, Request, Response, ResponseContext, Trailers};
 use crate::message::{Break, Client, Frame, Peer};
@@ -16,14 +17,12 @@ use crate::upstream::Upstream;
 use crate::upstream::http2::Lease;
 
 const UNSENDABLE: Break = Break::Malformed("HTTP/2 cannot carry its header fields");
-/// The most that one frame takes from the data that was read ahead: HTTP/2's default size of a frame.
-const MAX_JOINED: usize = 16 * 1024;
 
 pub(crate) struct Http2Peer {
     sending: Sending,
     receiving: Receiving,
     /// Data that was read ahead. It still takes its part of the stream's window.
-    unread: BytesMut,
+    unread: Unread,
     /// The frame that waits for the peer's flow-control window.
     queued: Option<Frame>,
     /// Counts the stream to an instance until it has ended.
@@ -47,7 +46,7 @@ enum Receiving {
 
 impl Http2Peer {
     fn new(sending: Sending, receiving: Receiving, lease: Option<Lease>) -> Http2Peer {
-        Http2Peer { sending, receiving, unread: BytesMut::new(), queued: None, lease }
+        Http2Peer { sending, receiving, unread: Unread::default(), queued: None, lease }
     }
 
     pub(crate) fn of_client(body: RecvStream, responder: SendResponse<Bytes>) -> Http2Peer {
@@ -138,11 +137,9 @@ impl Peer for Http2Peer {
         let Receiving::Body(body) = &mut self.receiving else {
             return Poll::Ready(Err(self.failure()));
         };
-        let data = match self.unread.len() {
-            0 => ready!(body.poll_data(cx)).transpose()?,
-            // A stream may be idle for long after this, and must not keep the buffer.
-            1..=MAX_JOINED => Some(std::mem::take(&mut self.unread).freeze()),
-            _ => Some(self.unread.split_to(MAX_JOINED).freeze()),
+        let data = match self.unread.pop() {
+            None => ready!(body.poll_data(cx)).transpose()?,
+            data => data,
         };
         let frame = match data {
             Some(data) => {
@@ -159,12 +156,12 @@ impl Peer for Http2Peer {
     }
 
     /// h2 keeps each unread frame apart, and closes the whole connection if small ones take too much
-    /// memory. Joined, they take at most twice the stream's window.
+    /// memory. Joined, they take little more than the stream's window.
     fn read_ahead(&mut self, cx: &mut Context<'_>) {
         let Receiving::Body(body) = &mut self.receiving else { return };
         // h2 reports the end of the data, or an error, again at the next call.
         while let Poll::Ready(Some(Ok(data))) = body.poll_data(cx) {
-            self.unread.extend_from_slice(&data);
+            self.unread.push(data);
         }
     }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Attempt, Exchange, Phase, STALL_TIME};
-use crate::balance::silence::Silence;
 use crate::message::grpc;
 
 /// How far a request has been counted.
@@ -84,13 +83,6 @@ impl Exchange<'_> {
             ));
         }
     }
-}
-
-/// Decides for a call that does not show whether an answer was due. The instance's other calls do:
-/// it is suspect, or it used to answer, and had left several in a row unanswered when this one was
-/// `sent`. A single one proves nothing, because some clients only write or watch.
-pub(super) fn has_stopped_answering(silence: &Silence, sent: Duration) -> bool {
-    silence.is_suspect() || silence.has_ever_answered() && silence.is_queued(sent)
 }
 
 /// The error of a call whose client has left after waiting this long.

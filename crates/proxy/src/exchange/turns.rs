@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::PROMPT_CLOSE;
-use super::tally::{GaveUp, has_stopped_answering};
+use super::tally::GaveUp;
 use crate::policy::Outcome;
 use crate::transport::socket::Socket;
 use crate::upstream::Upstream;
@@ -142,11 +142,12 @@ impl<'t> Turns<'t> {
     /// Ends a connection that does not show whether an answer was due.
     pub(super) fn count_if_answer_was_due(&mut self) {
         let silence = &self.target.load.silence;
-        let has_failed = if self.has_instance_spoken {
-            silence.is_suspect()
-        } else {
-            has_stopped_answering(silence, self.client_spoke_at)
-        };
+        // The instance's other calls do: it is suspect, or it used to answer, and had left several in a
+        // row unanswered before this one. A single one proves nothing, because some clients only write.
+        let has_failed = silence.is_suspect()
+            || !self.has_instance_spoken
+                && silence.has_ever_answered()
+                && silence.is_queued(self.client_spoke_at);
         if has_failed {
             self.count_if_given_up();
         }
