@@ -229,6 +229,15 @@ impl Session {
         Ok(state)
     }
 
+    /// Runs a program, and returns its output. While the rendering waits for a key, it is not run: its
+    /// arguments may be defaults for keys that have not arrived, and the text is discarded anyway.
+    pub(super) fn run_plugin(&self, argv: &[String]) -> Result<Vec<u8>, String> {
+        if !self.recorded.lock().missing.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.host.run(argv)
+    }
+
     pub(super) fn miss(&self, key: &str) {
         self.recorded.lock().missing.insert(key.to_owned());
     }

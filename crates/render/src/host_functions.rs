@@ -49,7 +49,7 @@ fn file(session: &Session, path: &str) -> Result<Value, Error> {
 fn plugin(session: &Session, argv: &[String]) -> Result<Value, Error> {
     // The program must not run with an argument that lost its bytes.
     tracker::check()?;
-    let output = session.host.run(argv).map_err(fail)?;
+    let output = session.run_plugin(argv).map_err(fail)?;
     Ok(binary::string(output, || Origin::program(argv.first().map_or("", String::as_str))))
 }
 

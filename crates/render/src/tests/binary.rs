@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::go::rendered;
 use super::*;
 use crate::{Engine, HostAddress};
 
@@ -232,4 +233,18 @@ fn any_other_use_in_jinja_names_the_key() {
     }
     // A failure does not reach the next rendering of the thread.
     assert_eq!(jinja("a"), Ok(b"a".to_vec()));
+}
+
+#[test]
+fn no_program_gets_the_placeholder_of_a_missing_key() {
+    let mut world = World::new();
+    // It panics at any argument.
+    world.host = Arc::new(Latin1);
+    for (engine, source) in [
+        (Engine::ConsulTemplate, r#"{{ plugin "tool" (print "v=" (key "missing")) }}"#),
+        (Engine::Jinja, r#"{{ plugin("tool", "v=" ~ key("missing")) }}"#),
+    ] {
+        let outcome = rendered(&world, source, &Syntax { engine, ..Syntax::default() }).outcome;
+        assert!(matches!(outcome, Outcome::Waiting(_)), "{source}: {outcome:?}");
+    }
 }

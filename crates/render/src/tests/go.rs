@@ -12,7 +12,7 @@ fn syntax() -> Syntax {
     Syntax { engine: Engine::ConsulTemplate, ..Syntax::default() }
 }
 
-fn rendered(world: &World, source: &str, syntax: &Syntax) -> Rendering {
+pub(super) fn rendered(world: &World, source: &str, syntax: &Syntax) -> Rendering {
     let template =
         Template::compile_as("app.ctmpl", source.as_bytes(), syntax).expect("it compiles");
     let state = Arc::new(world.state.clone());

@@ -69,7 +69,7 @@ fn plugin(m: &mut Machine<'_>, a: &Arguments) -> Result<Value, Stop> {
     let arguments = (1..a.len()).map(|at| a.text(at).trim()).filter(|text| !text.is_empty());
     let argv: Vec<String> =
         std::iter::once(a.text(0)).chain(arguments).map(str::to_owned).collect();
-    let text = m.session.host.run(&argv)?;
+    let text = m.session.run_plugin(&argv)?;
     m.spend(text.len())?;
     let trimmed = escape::decode(escape::encode(&text).trim());
     Ok(Value::string(trimmed, || Origin::program(a.text(0))))
