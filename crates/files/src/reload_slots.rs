@@ -79,8 +79,9 @@ pub(super) async fn acquire(
     let mut lost_since = None;
     loop {
         // A starting edge cannot see the queue yet. It would reach the front, and hold up all others.
-        if cluster.awaits_keys() {
-            cluster.until_synced().await;
+        if cluster.awaits_keys() && cluster.cluster_status().leader.is_some() {
+            sleep(RETRY).await;
+            continue;
         }
         let slot = Slot::new(cluster, slots);
         let error = match slot.enter(slots).await {
