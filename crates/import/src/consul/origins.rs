@@ -137,7 +137,9 @@ impl Origins {
         // The write of a query returns no index, so an import's own would pass for an edit. Only the
         // removal of its token shows.
         if item.kind == Kind::Query {
-            return !item.text("Token").is_empty() && old.text("Token").is_empty();
+            return !item.text("Token").is_empty()
+                && old.text("Token").is_empty()
+                && !self.is_current(old);
         }
         old.modified > copy.modified
     }

@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn an_edit_in_remora_is_overwritten_only_by_a_version_that_grants_no_more() {
-        let mut origins = imported(&[policy("p", APP), token("t", &["p"])]);
+        let mut origins = imported(&[policy("p", ALL), token("t", &["p"])]);
         for (source, own, expected) in [
             (ALL, edited(policy("p", APP)), Some(EDITED)),
             (APP, edited(policy("p", APP)), None),
@@ -240,6 +240,7 @@ mod tests {
         let origins = imported(&[query("secret")]);
         assert_eq!(verdict(&query("secret"), &[query("")], &origins), Some(EDITED));
         assert_eq!(verdict(&query(""), &[query("secret")], &origins), None);
+        assert_eq!(verdict(&query("first"), &[query("")], &imported(&[query("")])), None);
     }
 
     #[test]
