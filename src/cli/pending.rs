@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use remora_client::{Client, Delivery};
-use remora_lifecycle::subject;
-use remora_text::printable;
 
 use super::polling::POLL_INTERVAL;
 
@@ -15,18 +13,20 @@ const DELIVERY_WAIT: Duration = Duration::from_secs(5);
 
 /// Returns whether the cluster has a change, or gets it soon.
 pub(super) async fn is_delivered(api: &Client, delivery: Delivery) -> bool {
+    let began = Instant::now();
     let until_none_is_pending = async {
         loop {
             let status = api.status().await.ok()?;
             // An agent without a disk that has restarted in the outage has nothing pending either.
             if !status.changes_pending && status.leader.is_some() {
                 // A change that was discarded is no longer pending either.
-                let mut board = status.board.iter().flatten();
-                let Some(entry) = board.find(|entry| entry.subject == subject::DISCARDED) else {
-                    return Some(());
-                };
-                note!("remora: warning: {}", printable(&entry.text));
-                return None;
+                if status.discarded_ago_s.is_some_and(|ago| ago <= began.elapsed().as_secs()) {
+                    note!(
+                        "remora: warning: the agent has just discarded changes whose token has lost the right"
+                    );
+                    return None;
+                }
+                return Some(());
             }
             sleep(POLL_INTERVAL).await;
         }

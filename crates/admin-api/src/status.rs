@@ -85,6 +85,9 @@ pub struct AgentStatus {
     /// True while the cluster lacks changes that this agent has accepted. Every caller sees it, so
     /// that one who may only register can wait for its change.
     pub changes_pending: bool,
+    /// The time since pending changes were last discarded, if that is less than an hour.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discarded_ago_s: Option<u64>,
     /// None if the caller may not read this agent, as are the upstreams and the board.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Vec<ListenerInfo>>,

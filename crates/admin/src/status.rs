@@ -98,6 +98,11 @@ pub(super) async fn read(parts: &AdminParts, caller: &Caller) -> AgentStatus {
         gates: Gate::ALL.map(|gate| (gate.name().to_owned(), gates.is_open(gate))).into(),
         files_pending: may_read_agent && parts.frontends.has_pending_files(),
         changes_pending: parts.context.status_board.get(subject::PENDING).is_some(),
+        discarded_ago_s: parts
+            .context
+            .status_board
+            .get(subject::DISCARDED)
+            .map(|entry| entry.since.elapsed().as_secs()),
         listeners: may_read_agent.then(|| listeners(parts, &status)),
         upstreams: may_read_agent.then_some(upstreams),
         upstream_totals: may_read_agent.then(|| parts.frontends.upstream_totals()),

@@ -101,10 +101,53 @@ pub(super) enum Sent {
 pub(super) struct Change {
     /// The row with which it is sent.
     pub(super) row: Row,
-    /// `None` if it relies on no permission that the cluster could withdraw.
-    pub(super) permission: Option<Permission>,
+    /// One of them must still hold. Empty if it relies on none that the cluster could withdraw.
+    pub(super) permissions: Vec<Permission>,
     /// It registers an instance whose removal was pending. That returns if the change is discarded.
     pub(super) follows_removal: bool,
+}
+
+impl Change {
+    pub(super) fn new(row: Row, permission: Option<Permission>) -> Change {
+        Change { row, permissions: Vec::from_iter(permission), follows_removal: false }
+    }
+
+    /// Keeps what must outlast this change of the `last` one, which it replaces. `local` does not
+    /// include the edit yet.
+    pub(super) fn inherit(&mut self, last: &Change, edit: &Edit, local: &LocalState) {
+        let is_repetition = match edit {
+            Edit::PutService(service) => {
+                let old = local.service(&service.def.id);
+                let is_same = old == Some(service);
+                self.follows_removal = match old {
+                    None => last.permissions.is_empty(),
+                    Some(_) => {
+                        last.follows_removal && (is_same || last.permissions == self.permissions)
+                    }
+                };
+                is_same
+            }
+            Edit::PutCheck(check) => {
+                local.check(&check.def.id).is_some_and(|old| old.def == check.def)
+            }
+            Edit::RemoveService(_) | Edit::RemoveCheck(_) => false,
+        };
+        // While a token is replaced, processes with either may register the same instance. The first
+        // permission and the latest are enough for that.
+        if is_repetition && !self.permissions.is_empty() {
+            match last.permissions.first() {
+                None => self.permissions.clear(),
+                Some(first) if self.permissions.contains(first) => {
+                    self.permissions.clone_from(&last.permissions)
+                }
+                Some(first) => self.permissions.insert(0, first.clone()),
+            }
+        }
+    }
+
+    pub(super) fn is_withdrawn(&self, withdrawn: &[Permission]) -> bool {
+        !self.permissions.is_empty() && self.permissions.iter().all(|own| withdrawn.contains(own))
+    }
 }
 
 /// Changes by their [subjects](Row::subjects). Several clients may have changed parts of one row.
@@ -142,10 +185,17 @@ impl PendingRows {
         &self.changes
     }
 
+    /// Drops these permissions from the changes that have another.
+    pub(super) fn drop_alternatives(&mut self, withdrawn: &[Permission]) {
+        for change in self.changes.values_mut().filter(|change| !change.is_withdrawn(withdrawn)) {
+            change.permissions.retain(|own| !withdrawn.contains(own));
+        }
+    }
+
     pub(super) fn permissions_in_flight(&self) -> impl Iterator<Item = &Permission> {
         let sending = BTreeSet::from_iter(&self.sending);
         let changes = self.changes.values().filter(move |change| sending.contains(&change.row));
-        changes.filter_map(|change| change.permission.as_ref())
+        changes.flat_map(|change| &change.permissions)
     }
 
     /// Gives up the changes of these subjects, and the rows that have no other. None is in flight.

@@ -302,7 +302,7 @@ impl PersistedServices {
             pending: local.pending.rows().clone(),
             is_unauthenticated: changes
                 .values()
-                .any(|change| change.permission == Some(Permission::UNAUTHENTICATED)),
+                .any(|change| change.permissions == [Permission::UNAUTHENTICATED]),
             changes,
             services: services.map(|service| service.def.clone()).collect(),
             checks: checks.map(|check| check.def.clone()).collect(),
@@ -316,13 +316,7 @@ impl PersistedServices {
         }
         let permission = self.is_unauthenticated.then_some(Permission::UNAUTHENTICATED);
         let rows = self.pending.iter().filter(|row| !matches!(row, Row::Result(_)));
-        rows.map(|row| {
-            (
-                row.clone(),
-                Change { row: row.clone(), permission: permission.clone(), follows_removal: false },
-            )
-        })
-        .collect()
+        rows.map(|row| (row.clone(), Change::new(row.clone(), permission.clone()))).collect()
     }
 
     /// Adds what the edits register. A changed definition is kept in both forms, the newer one

@@ -181,9 +181,10 @@ async fn a_revoked_client_takes_no_valid_change_of_the_same_instance_with_it() {
     for id in ["rotated", "removed", "checked", "orphaned"] {
         revoked.register(moved(id), vec![], false).await.unwrap();
     }
-    for id in ["rotated", "extended"] {
+    for id in ["rotated", "extended", "repeated"] {
         valid.register(service(id), vec![], false).await.unwrap();
     }
+    revoked.register(service("repeated"), vec![], false).await.unwrap();
     harness.registration.deregister("removed").await.unwrap();
     for _ in 0..2 {
         revoked.register(moved("removed"), vec![], false).await.unwrap();
@@ -204,7 +205,10 @@ async fn a_revoked_client_takes_no_valid_change_of_the_same_instance_with_it() {
     let instances = state.instances_on_node(&node).filter(|row| &*row.def.name == "web");
     let mut instances: Vec<_> = instances.map(|row| (&*row.def.id, row.def.port)).collect();
     instances.sort_unstable();
-    assert_eq!(instances, ["checked", "extended", "overwritten", "rotated"].map(|id| (id, 8080)));
+    assert_eq!(
+        instances,
+        ["checked", "extended", "overwritten", "repeated", "rotated"].map(|id| (id, 8080))
+    );
     for (check, exists) in [
         ("valid", true),
         ("second", true),

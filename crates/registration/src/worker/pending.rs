@@ -140,24 +140,16 @@ impl Worker {
             for (subject, row) in
                 zip(Row::subjects(&edit, &self.local), Row::of(&edit, &self.local))
             {
-                let follows_removal =
-                    matches!(edit, Edit::PutService(_)) && self.was_removed(&subject);
-                let change = Change { row, permission: permission.clone(), follows_removal };
+                let mut change = Change::new(row, permission.clone());
+                if let Some(last) = self.local.pending.changes().get(&subject) {
+                    change.inherit(last, &edit, &self.local);
+                }
                 self.local.pending.insert_change(subject, change);
             }
             self.edit(self.local.updated(edit));
         }
         self.remember_config(&pending.request);
         Ok(())
-    }
-
-    /// Returns whether the cluster has yet to get a removal of this instance that nothing can withdraw.
-    fn was_removed(&self, subject: &Row) -> bool {
-        let (Row::Service(id), Some(last)) = (subject, self.local.pending.changes().get(subject))
-        else {
-            return false;
-        };
-        last.follows_removal || last.permission.is_none() && self.local.service(id).is_none()
     }
 
     /// Returns when pending rows are sent next, if there are any.

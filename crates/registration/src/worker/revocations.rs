@@ -73,6 +73,7 @@ impl Worker {
     /// command. Results of TTL checks stay: they expire anyway.
     pub(super) fn discard_changes(&mut self, withdrawn: &[Permission]) {
         self.local.pending.finish(Sent::Failed);
+        self.local.pending.drop_alternatives(withdrawn);
         let state = self.cluster.own_node_snapshot();
         let discarded = self.subjects_to_undo(withdrawn, &state);
         if discarded.is_empty() {
@@ -120,7 +121,7 @@ impl Worker {
         let changes = self.local.pending.changes();
         let mut subjects = BTreeSet::new();
         for (subject, change) in changes {
-            if change.permission.as_ref().is_some_and(|own| withdrawn.contains(own)) {
+            if change.is_withdrawn(withdrawn) {
                 subjects.insert(subject.clone());
             }
         }
@@ -191,6 +192,8 @@ impl Worker {
         );
         tracing::warn!("{text}");
         let status_board = self.context.status_board.clone();
+        // The age of the entry tells a waiting command whether it is concerned.
+        status_board.clear(subject::DISCARDED);
         status_board.set(subject::DISCARDED, Level::Warning, text.clone());
         self.context.spawn_until_shutdown("discard report", async move {
             tokio::time::sleep(REPORT_TIME).await;
