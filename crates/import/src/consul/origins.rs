@@ -51,6 +51,9 @@ struct Counterpart {
     id: String,
     /// Its `Item::modified`. A later write was not made by an import.
     modified: u64,
+    /// Its [`substance`].
+    #[serde(default)]
+    substance: Vec<u8>,
 }
 
 /// Consul's keys when Remora last had all of them. A rollback may discard only these versions.
@@ -84,6 +87,13 @@ fn version(item: &Item) -> Vec<u8> {
     let mut body = item.linked_by_id();
     body.remove("SecretID");
     Sha256::digest(Value::from(body).to_string()).into_iter().take(8).collect()
+}
+
+/// Returns the version of an item without its description, which grants nothing.
+fn substance(item: &Item) -> Vec<u8> {
+    let mut item = item.clone();
+    item.body.remove("Description");
+    version(&item)
 }
 
 impl Origins {
@@ -146,17 +156,16 @@ impl Origins {
 
     /// Returns whether Remora's copy still is what was last copied, but for its description.
     pub(super) fn is_only_described(&self, item: &Item, in_remora: &Present<'_>) -> bool {
-        let Some(mut copy) = in_remora.find(item).cloned() else { return false };
-        copy.body.remove("Description");
-        copy.body.extend(
-            item.body.get("Description").map(|text| ("Description".to_owned(), text.clone())),
-        );
-        self.is_current(&copy)
+        let pair = in_remora.find(item).zip(self.counterparts.get(&name(item)));
+        pair.is_some_and(|(old, copy)| substance(old) == copy.substance)
     }
 
     /// Records that Remora's item with this id and `Item::modified` is equal to Consul's.
     pub(super) fn set_counterpart(&mut self, item: &Item, id: &str, modified: u64) {
-        self.counterparts.insert(name(item), Counterpart { id: id.to_owned(), modified });
+        self.counterparts.insert(
+            name(item),
+            Counterpart { id: id.to_owned(), modified, substance: substance(item) },
+        );
     }
 
     pub(super) fn is_logged_out(&self, item: &Item, in_remora: &Present<'_>) -> bool {

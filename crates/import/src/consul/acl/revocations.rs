@@ -230,7 +230,9 @@ mod tests {
         let mut described = edited(token("t", &["app"]));
         described.body.insert("Description".to_owned(), "new".into());
         let items = [policies.as_slice(), &[described]].concat();
-        assert_eq!(verdict(&token("t", &["all"]), &items, &origins), None);
+        let mut changed = token("t", &["all"]);
+        changed.body.insert("Description".to_owned(), "other".into());
+        assert_eq!(verdict(&changed, &items, &origins), None);
     }
 
     #[test]
