@@ -126,7 +126,7 @@ fails 'does not allow the service "db".*previous config is back$' \
 # A failed installation puts the replaced secret back.
 cp -r app-web app-rotated
 remora join-token --policy app-web >app-rotated/join-token
-echo 'templates: [{ contents: "{{ 1 // 0 }}", destination: /etc/web/broken }]' >>app-rotated/remora.yaml
+echo 'templates: [{ contents: "{{ 1 // 0 }}", destination: /etc/web/broken, mode: "0600" }]' >>app-rotated/remora.yaml
 fails 'previous config is back$' deploy app-rotated $host
 ssh $host cat /etc/remora/join-token | cmp - app-web/join-token
 on $host '[ "$(find /etc/remora* -name "join-token*")" = /etc/remora/join-token ]'
