@@ -28,7 +28,8 @@ const JOIN_TOKEN: &str = "join-token";
 const TEMPLATES: &str = "templates";
 /// Only the directory of an app has this file.
 const CLUSTER_ID: &str = "cluster-id";
-/// Marks a directory that `remora app` may write to. It is empty if 0.4.0 or earlier has written it.
+/// Marks a directory that `remora app` may write to. It has content only if the directory's apps read
+/// keys, and never if 0.4.0 or earlier has written it.
 const APP_MARKER: &str = ".remora-app";
 /// Lists the directories of an app's rendered files, one on each line.
 const DIRECTORIES: &str = "directories";

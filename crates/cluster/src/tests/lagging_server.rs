@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use remora_access::{AclCommand, AclTokenPut, SecretId};
+use remora_access::{AclCommand, AclTokenPut, Caller, SecretId};
 use remora_model::{AclId, ServiceDef, Source};
 use remora_raft::{DiskFault, SimDisk};
 use remora_rpc::RpcChannel;
@@ -28,6 +28,14 @@ async fn add_two_voters(world: &World, s1: &Agent) -> (Agent, Agent, SimDisk) {
     let s3 = Agent::start(config).await;
     until("all vote", || s3.cluster.cluster_status().voters.len() == 3).await;
     (s2, s3, disk)
+}
+
+/// Creates a token without rights, and returns the caller that has it.
+async fn create_token(leader: &Agent, id: AclId) -> Caller {
+    let secret = format!("11111111-2222-3333-4444-{:012}", id.0);
+    let put = AclTokenPut::new(id, Some(SecretId::Open(secret.as_str().into())));
+    leader.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
+    caller_of_secret(&secret)
 }
 
 /// Makes the disk full, and writes more than its current segment of the log can take.
@@ -124,12 +132,8 @@ async fn a_server_that_is_behind_sees_the_writes_of_its_own_node() {
 async fn a_server_that_is_behind_judges_by_the_newest_acls_and_changes_nothing() {
     let (world, _network) = World::with_test_network();
     let s1 = Agent::start(server(&world)).await;
-    let secrets = ["11111111-2222-3333-4444-555555555555", "21111111-2222-3333-4444-555555555555"];
-    for (id, secret) in [AclId(11), AclId(12)].into_iter().zip(secrets) {
-        let put = AclTokenPut::new(id, Some(SecretId::Open(secret.into())));
-        s1.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
-    }
-    let [deleted, kept] = secrets.map(caller_of_secret);
+    let deleted = create_token(&s1, AclId(11)).await;
+    let kept = create_token(&s1, AclId(12)).await;
     let (s2, s3, disk) = add_two_voters(&world, &s1).await;
     assert!(s3.cluster.read_for_change().await.unwrap().authorizer(&deleted).is_ok());
     let stream_end = tokio::spawn(s3.cluster.until_denied(&deleted, |_| Ok(())));
@@ -151,11 +155,8 @@ async fn a_server_that_is_behind_judges_by_the_newest_acls_and_changes_nothing()
 async fn a_server_that_accepts_no_connection_learns_of_a_revocation() {
     let (world, network) = World::with_test_network();
     let s1 = Agent::start(server(&world)).await;
-    let secret = "11111111-2222-3333-4444-555555555555";
-    let put = AclTokenPut::new(AclId(11), Some(SecretId::Open(secret.into())));
-    s1.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
+    let deleted = create_token(&s1, AclId(11)).await;
     let (s2, s3, _) = add_two_voters(&world, &s1).await;
-    let deleted = caller_of_secret(secret);
     assert!(s3.cluster.snapshot().authorizer(&deleted).is_ok());
 
     // The restart ends the connections that are open.
@@ -183,11 +184,8 @@ async fn a_server_that_accepts_no_connection_learns_of_a_revocation() {
 async fn a_server_that_reaches_only_a_follower_learns_of_a_revocation() {
     let (world, network) = World::with_test_network();
     let s1 = Agent::start(server(&world)).await;
-    let secret = "11111111-2222-3333-4444-555555555555";
-    let put = AclTokenPut::new(AclId(11), Some(SecretId::Open(secret.into())));
-    s1.cluster.propose(Command::Acl(AclCommand::TokenPut(put))).await.unwrap();
+    let deleted = create_token(&s1, AclId(11)).await;
     let (s2, s3, _) = add_two_voters(&world, &s1).await;
-    let deleted = caller_of_secret(secret);
 
     // Otherwise the leader would hand over to the server that reaches both others.
     let config = s3.stop().await;

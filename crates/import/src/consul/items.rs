@@ -192,6 +192,11 @@ impl Item {
         self.kind == Kind::Token && self.id == ANONYMOUS
     }
 
+    /// Returns whether other items can link to this one.
+    pub(super) fn is_linkable(&self) -> bool {
+        matches!(self.kind, Kind::Policy | Kind::Role)
+    }
+
     pub(super) fn is_builtin(&self) -> bool {
         self.kind == Kind::Policy && BUILTIN.contains(&self.id.as_str())
     }

@@ -136,7 +136,7 @@ impl Origins {
     /// Returns whether a policy or role that only its name has matched still exists under another.
     fn is_renamed(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         let copy = self.counterparts.get(&name(item));
-        item.kind <= Kind::Role && copy.is_some_and(|copy| in_remora.has_id(item.kind, &copy.id))
+        item.is_linkable() && copy.is_some_and(|copy| in_remora.has_id(item.kind, &copy.id))
     }
 
     /// Returns whether the copy of Consul's ACL object was edited or replaced in Remora since both
@@ -201,7 +201,7 @@ impl Origins {
     /// Records that the importer deletes the item, so that its absence is no revocation.
     pub(super) fn set_withdrawn(&mut self, item: &Item) {
         self.versions.remove(&name(item));
-        if item.kind <= Kind::Role {
+        if item.is_linkable() {
             // Consul may know it by another id.
             for (original, copy) in &self.counterparts {
                 if copy.id == item.id && original.starts_with(item.kind.words().0) {

@@ -48,7 +48,7 @@ pub(super) fn split_linked<'a>(
     let mut deleted = Vec::new();
     let mut kept = Vec::new();
     for item in gone {
-        if item.kind <= Kind::Role && remaining.values().any(|holder| holder.links(item)) {
+        if item.is_linkable() && remaining.values().any(|holder| holder.links(item)) {
             kept.push(item);
         } else {
             remaining.remove(&(item.kind, &item.id));

@@ -19,7 +19,7 @@ pub(super) struct Policies<'a>(BTreeMap<(Kind, &'a str), &'a Item>);
 
 impl<'a> Policies<'a> {
     pub(super) fn new(items: impl IntoIterator<Item = &'a Item>) -> Policies<'a> {
-        let linkable = items.into_iter().filter(|item| item.kind <= Kind::Role);
+        let linkable = items.into_iter().filter(|item| item.is_linkable());
         Policies(
             linkable
                 .flat_map(|item| [item.text("Name"), &item.id].map(|key| ((item.kind, key), item)))

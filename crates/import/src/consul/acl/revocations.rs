@@ -69,7 +69,7 @@ impl<'a> Deletions<'a> {
         let all: Vec<&Item> = items.iter().filter(|item| item.is_builtin()).chain(source).collect();
         let (mut deleted, remaining): (Vec<&Item>, Vec<&Item>) =
             all.iter().copied().partition(|item| origins.is_revoked(item, &present));
-        deleted.retain(|item| item.kind <= Kind::Role);
+        deleted.retain(|item| item.is_linkable());
         Deletions {
             deleted,
             in_consul: Bindings::new(all),

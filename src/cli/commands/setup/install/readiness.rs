@@ -64,7 +64,7 @@ pub(super) fn judge(unready: Option<String>, status: Option<&AgentStatus>) -> Ou
         // An agent stays ready while the servers refuse it or its new token, or a new template lacks data.
         None => describe(status, |entry| {
             let is_refused =
-                ["cluster/token", "cluster/admission"].contains(&entry.subject.as_str());
+                ["cluster/token", subject::ADMISSION].contains(&entry.subject.as_str());
             let waits =
                 entry.text.starts_with("waiting for ") || entry.text.contains(": waiting for ");
             entry.level != "ok" && is_refused || is_file(entry, "warning") && waits
