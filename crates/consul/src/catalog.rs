@@ -208,6 +208,10 @@ impl CacheableQuery for ServiceInstancesQuery {
         QueryIndex { index: state.service_catalog_index(name), found: state.has_service(name) }
     }
 
+    fn service(&self) -> Option<&str> {
+        Some(&self.wanted.name)
+    }
+
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }

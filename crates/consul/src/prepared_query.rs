@@ -240,7 +240,7 @@ async fn execute(call: &ConsulRequest<'_>, asked: &str) -> HttpResult {
     }
     instances.truncate(most);
     let mut view = View { state: view.state.clone(), freshness: view.freshness };
-    view.freshness.add_age_of(view.state.link(datacenter).map(Arc::as_ref));
+    view.freshness.add_age_of(view.state.link(datacenter).map(Arc::as_ref), Some(&target.service));
     let executed = ExecuteResponse {
         service: &target.service,
         nodes: instances.into_iter().map(|view| HealthJson { view, datacenter }).collect(),

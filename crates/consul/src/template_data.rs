@@ -81,7 +81,9 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     // Without a leader, the agent's own templates read the local keys, too.
     let blocking::View { state, mut freshness } =
         blocking::read_now(call.frontend, Class::Catalog, &options, State::index).await?;
-    freshness.add_age_of(call.linked().and_then(|name| state.link(name)).map(|link| &**link));
+    let link = call.linked().and_then(|name| state.link(name));
+    let service = if let Read::Service(name) = read { Some(name) } else { None };
+    freshness.add_age_of(link.map(|link| &**link), service);
     let state = call.catalog_of(state)?;
     let data = match read {
         Read::Key(_) | Read::Prefix(_) if call.linked().is_some() => {

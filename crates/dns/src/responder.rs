@@ -258,9 +258,13 @@ impl ActiveQuery<'_> {
             let visibility = &self.visibility.in_link(Some(datacenter));
             let lookup = Lookup { visibility, state: &remote, datacenter, ..lookup };
             let target = lookup.parse(labels);
-            let mut found =
-                lookup.find(&lookup.find_dotted_service(&target).unwrap_or(target), qtype);
-            return self.over_link(state, datacenter).write(out, &mut found, state, queried, rng);
+            let target = lookup.find_dotted_service(&target).unwrap_or(target);
+            let mut found = lookup.find(&target, qtype);
+            let service =
+                if let NameTarget::Service { name, .. } = &target { Some(&**name) } else { None };
+            return self
+                .over_link(state, datacenter, service)
+                .write(out, &mut found, state, queried, rng);
         }
         let dotted = lookup.find_dotted_service(&target);
         let mut found = lookup.find(dotted.as_ref().unwrap_or(&target), qtype);
@@ -271,7 +275,10 @@ impl ActiveQuery<'_> {
             let Some((datacenter, mut found)) = lookup.fail_over(&query, &target, qtype) else {
                 return self.no_path(out);
             };
-            return self.over_link(state, datacenter).write(out, &mut found, state, queried, rng);
+            let service = Some(&*query.def.target.service);
+            return self
+                .over_link(state, datacenter, service)
+                .write(out, &mut found, state, queried, rng);
         }
         let kind = self.write(out, &mut found, state, queried, rng);
         // A cached answer depends on one service. These also depend on the other ways to split the
@@ -295,9 +302,9 @@ impl ActiveQuery<'_> {
         query.refuse(out, Rcode::ServFail, false)
     }
 
-    /// Returns this query for an answer from a datacenter, which says so if its link is failing.
-    fn over_link(&self, state: &State, datacenter: &str) -> ActiveQuery<'_> {
-        let is_stale = state.link(datacenter).is_some_and(|link| link.age().is_some());
+    /// Returns this query for an answer from a datacenter, which says so if that is stale.
+    fn over_link(&self, state: &State, datacenter: &str, service: Option<&str>) -> ActiveQuery<'_> {
+        let is_stale = state.link(datacenter).is_some_and(|link| link.age_of(service).is_some());
         ActiveQuery { extended: self.extended.or(is_stale.then_some(STALE_ANSWER)), ..*self }
     }
 

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use remora_cluster::{Cluster, Consistency};
 use remora_lifecycle::run_blocking;
+use remora_model::Feature;
 use remora_state::{
     CatalogOp, Command, CommandRejected, Freshness, LinkErrorKind, LinkRow, LinkUpdate, Outcome,
     State,
@@ -117,15 +118,37 @@ impl Writer<'_> {
     ) -> Result<(), NotCommitted> {
         let remote = catalog.clone();
         let whole = move |local: &State| diff(local, &remote, outputs);
-        let row = current_row(configured, &catalog, catalog.omission.as_deref());
+        let row = self.current_row(configured, &catalog, catalog.omission.as_deref());
         let result = self.write_diff(configured, row, whole).await;
         if let Err(NotCommitted::NoSpace(why)) = &result {
             let omission = format!("new instances are missing: {why}");
-            let row = current_row(configured, &catalog, Some(&omission));
+            let row = self.current_row(configured, &catalog, Some(&omission));
             self.write_diff(configured, row, move |local| diff_without_growth(local, &catalog))
                 .await?;
         }
         result
+    }
+
+    /// Returns the row of a link whose catalog has arrived.
+    fn current_row(
+        &self,
+        configured: &LinkRow,
+        catalog: &Catalog,
+        omission: Option<&str>,
+    ) -> Arc<LinkRow> {
+        let mut row = LinkRow { freshness: Freshness::Current, ..configured.clone() };
+        row.error = omission.map(|text| error(LinkErrorKind::Incomplete, text));
+        if let Some(denial) = &catalog.denial {
+            let kind = if self.cluster.snapshot().supports(Feature::DeniedServices) {
+                LinkErrorKind::Denied(denial.kept.clone())
+            } else {
+                LinkErrorKind::Rejected
+            };
+            row.error = Some(error(kind, &denial.text));
+            // Every agent fails the lookups of a service that is not in this list.
+            row.services = row.services.map(|listed| Arc::new(&*listed - &denial.unavailable));
+        }
+        Arc::new(row)
     }
 
     async fn write_diff(
@@ -173,18 +196,6 @@ fn not_committed(why: impl ToString) -> NotCommitted {
     NotCommitted::Other(why.to_string())
 }
 
-/// Returns the row of a link whose catalog has arrived.
-fn current_row(configured: &LinkRow, catalog: &Catalog, omission: Option<&str>) -> Arc<LinkRow> {
-    let mut row = LinkRow { freshness: Freshness::Current, ..configured.clone() };
-    row.error = omission.map(|text| error(LinkErrorKind::Incomplete, text));
-    if let Some(denial) = &catalog.denial {
-        row.error = Some(error(LinkErrorKind::Rejected, &denial.text));
-        // Every agent fails the lookups of a service that is not in this list.
-        row.services = row.services.map(|listed| Arc::new(&*listed - &denial.unavailable));
-    }
-    Arc::new(row)
-}
-
 /// Returns the row for all entries of a catalog but the last. A service that only one of the rows
 /// lists may lack its instances meanwhile, so its lookups must fail.
 pub fn row_between(old: &LinkRow, new: &LinkRow) -> LinkRow {
@@ -196,7 +207,7 @@ pub fn row_between(old: &LinkRow, new: &LinkRow) -> LinkRow {
 }
 
 /// Returns the row of a link from which no new catalog has arrived.
-fn row_during(outage: Option<&Outage>, old: Option<&LinkRow>, configured: &LinkRow) -> LinkRow {
+pub fn row_during(outage: Option<&Outage>, old: Option<&LinkRow>, configured: &LinkRow) -> LinkRow {
     // The old `services` describe the catalog that is stored.
     let old = old.unwrap_or(configured).clone();
     let mut row = LinkRow { position: configured.position, max_stale: configured.max_stale, ..old };
@@ -207,7 +218,12 @@ fn row_during(outage: Option<&Outage>, old: Option<&LinkRow>, configured: &LinkR
     if row.freshness != Freshness::Connecting {
         row.freshness = Freshness::Stale(outage.age());
     }
-    LinkRow { error: Some(outage.error.clone()), ..row }
+    let mut error = outage.error.clone();
+    // These services are older than the outage, which only their row remembers after an election.
+    if let Some(ages) = row.denied_services().filter(|ages| !ages.is_empty()) {
+        error.kind = LinkErrorKind::Denied(ages.clone());
+    }
+    LinkRow { error: Some(error), ..row }
 }
 
 /// Returns the time until the row of a failing link is written again.

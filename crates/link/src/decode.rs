@@ -52,6 +52,8 @@ pub struct Denial {
     pub text: String,
     /// Those without instances that could stay. If they are listed, their lookups must fail.
     pub unavailable: BTreeSet<Folded>,
+    /// The others.
+    pub kept: remora_state::DeniedServices,
 }
 
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Decides what happens to a service that the link's token may not read.
 //!
-//! Such a service is treated like a link in an outage: its last instances stay for `max_stale`, and
+//! Such a service is treated like a link in an outage: its last instances are stale for `max_stale`, and
 //! the other services stay current. After that, the lookups of a listed service fail. They never
 //! report that it has no instance.
 //!
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use remora_model::Folded;
-use remora_state::{CheckRow, InstanceView, State};
+use remora_state::{CheckRow, InstanceView, LinkRow, State};
 
 use crate::LinkConfig;
 use crate::decode::{Catalog, Check, Denial, Node};
@@ -27,7 +27,7 @@ const ANSWER_TTL: Duration = Duration::from_secs(5);
 /// The services without instances, each with the rights that would show its last ones.
 pub type Missing = BTreeMap<Folded, BTreeSet<Item>>;
 
-/// The denied services of one link, since this leader has started it.
+/// The denied services of one link.
 #[derive(Default)]
 pub struct Denials {
     denied: BTreeMap<Folded, Denied>,
@@ -35,6 +35,8 @@ pub struct Denials {
     kept: BTreeSet<Folded>,
     /// The last question, and when it was answered.
     answered: Option<(Missing, Instant)>,
+    /// The ages that an earlier leader or config has stored. They apply to the first answer.
+    inherited: BTreeMap<Folded, Duration>,
 }
 
 struct Denied {
@@ -44,6 +46,12 @@ struct Denied {
 }
 
 impl Denials {
+    /// Continues the denials of a stored link, so that no election renews their `max_stale`.
+    pub fn resume(row: &LinkRow) -> Denials {
+        let inherited = row.denied_services().map(|ages| BTreeMap::clone(ages)).unwrap_or_default();
+        Denials { inherited, ..Denials::default() }
+    }
+
     /// Returns the listed or stored services that would have no instance once the catalog is stored.
     pub fn find_missing(&self, config: &LinkConfig, stored: &State, catalog: &Catalog) -> Missing {
         let mut missing = Missing::new();
@@ -87,29 +95,37 @@ impl Denials {
         self.answered.as_ref().is_some_and(|(asked, at)| asked == missing && now < *at + ANSWER_TTL)
     }
 
-    /// Returns the rights that the token lacked at the last answer.
-    pub fn lacking(&self) -> BTreeSet<Item> {
-        self.denied.values().map(|denied| denied.item.clone()).collect()
+    /// Returns the rights that the token lacked at the last answer, also if an earlier leader got that.
+    pub fn lacking(&self, missing: &Missing) -> BTreeSet<Item> {
+        let inherited = self.inherited.keys().filter_map(|name| missing.get(name)?.first());
+        self.denied.values().map(|denied| &denied.item).chain(inherited).cloned().collect()
     }
 
     /// Records which of the rights in `missing` the token lacks. `age` is that of the stored
     /// catalog, which an outage has kept. It counts toward `max_stale`.
+    ///
+    /// Returns whether a denial has ended. The catalog may then be older than the grant, because
+    /// Consul filters the response of a blocking query by the rights that its token had at the start.
     pub fn record(
         &mut self,
         missing: Missing,
         lacking: &BTreeSet<Item>,
         age: Duration,
         now: Instant,
-    ) {
-        let last_current = now.checked_sub(age).unwrap_or(now);
-        let before = std::mem::take(&mut self.denied);
+    ) -> bool {
+        let mut before = std::mem::take(&mut self.denied);
+        let inherited = std::mem::take(&mut self.inherited);
         for (name, items) in &missing {
             if let Some(item) = items.intersection(lacking).next() {
-                let since = before.get(name).map_or(last_current, |denied| denied.since);
+                let age = age + inherited.get(name).copied().unwrap_or_default();
+                let last_current = now.checked_sub(age).unwrap_or(now);
+                let since = before.remove(name).map_or(last_current, |denied| denied.since);
                 self.denied.insert(name.clone(), Denied { item: item.clone(), since });
             }
         }
+        let has_ended = before.keys().any(|name| missing.contains_key(name));
         self.answered = Some((missing, now));
+        has_ended
     }
 
     /// Adds the denials to the catalog, with the stored instances that stay. Returns false if it
@@ -121,17 +137,19 @@ impl Denials {
         config: &LinkConfig,
         now: Instant,
     ) -> bool {
-        let (mut kept, mut unavailable) = (BTreeSet::new(), BTreeSet::new());
+        let (mut ages, mut unavailable) = (BTreeMap::new(), BTreeSet::new());
         for (name, denied) in &self.denied {
             // If the token may read the stored instances, they were deregistered, and are dead.
             let may_exist =
                 stored.has_service(name.as_str()) && !matches!(denied.item, Item::NodesOf(_));
-            if may_exist && now.duration_since(denied.since) < config.max_stale {
-                kept.insert(name.clone());
+            let age = now.duration_since(denied.since);
+            if may_exist && age < config.max_stale {
+                ages.insert(name.clone(), round_down(age));
             } else {
                 unavailable.insert(name.clone());
             }
         }
+        let kept: BTreeSet<Folded> = ages.keys().cloned().collect();
         if catalog.changed.is_some() && !self.kept.is_subset(&kept) {
             return false;
         }
@@ -139,7 +157,8 @@ impl Denials {
             keep_instance(catalog, stored, &view);
         }
         self.kept = kept;
-        catalog.denial = self.describe(config).map(|text| Denial { text, unavailable });
+        catalog.denial =
+            self.describe(config).map(|text| Denial { text, unavailable, kept: Arc::new(ages) });
         true
     }
 
@@ -162,6 +181,14 @@ impl Denials {
         Some(format!(
             "the link's token may not read {subject}{others}: grant that, or {alternative}"
         ))
+    }
+}
+
+/// Each new age wakes every agent, so one of more than a minute counts whole minutes.
+fn round_down(age: Duration) -> Duration {
+    match age.as_secs() {
+        seconds @ ..60 => Duration::from_secs(seconds),
+        seconds => Duration::from_mins(seconds / 60),
     }
 }
 

@@ -92,9 +92,8 @@ pub struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    pub async fn run(&self) -> ! {
+    pub async fn run(&self, mut denials: Denials) -> ! {
         let mut backoff = Backoff::new(MIN_PAUSE, MAX_RETRY_DELAY);
-        let mut denials = Denials::default();
         loop {
             for (position, server) in self.link.servers() {
                 let mut pause = Duration::ZERO;
@@ -231,10 +230,12 @@ impl Reader<'_> {
             // the other services must stay current.
             for items in [names, lookups] {
                 let answer = find_denied(config, server, is_remora, &items).await;
-                lacking.extend(answer.unwrap_or_else(|_| &denials.lacking() & &items));
+                lacking.extend(answer.unwrap_or_else(|_| &denials.lacking(&missing) & &items));
             }
             let age = self.observed.borrow().outage().map_or(Duration::ZERO, |outage| outage.age());
-            denials.record(missing, &lacking, age, Instant::now());
+            if denials.record(missing, &lacking, age, Instant::now()) {
+                return false;
+            }
         }
         denials.apply(catalog, &stored, config, Instant::now())
     }

@@ -90,8 +90,9 @@ impl Reporter {
 
 /// Returns whether the link works, except that its token may not read a service.
 pub fn has_denial(row: &LinkRow) -> bool {
+    let kind = row.error.as_ref().map(|error| &error.kind);
     row.freshness == Freshness::Current
-        && row.error.as_ref().is_some_and(|error| error.kind == LinkErrorKind::Rejected)
+        && matches!(kind, Some(LinkErrorKind::Rejected | LinkErrorKind::Denied(_)))
 }
 
 fn problem(row: &LinkRow) -> Option<(Level, String)> {

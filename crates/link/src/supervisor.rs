@@ -16,6 +16,7 @@ use remora_state::{Freshness, LinkErrorKind, LinkRow, Topic};
 
 use crate::Link;
 use crate::commit::{GRACE, Writer};
+use crate::denials::Denials;
 use crate::fetch::{Observation, Outage, Reader};
 use crate::request::error;
 
@@ -149,7 +150,9 @@ async fn replicate(
     };
     let stored = || writer.cluster.snapshot().link_catalog(&writer.name);
     let reader = Reader { link, observed, stored: &stored, turn, status_board };
-    tokio::join!(reader.run(), writer.run(&configured, observed));
+    let row = writer.cluster.snapshot().link(&writer.name).cloned();
+    let denials = row.as_deref().map(Denials::resume).unwrap_or_default();
+    tokio::join!(reader.run(denials), writer.run(&configured, observed));
 }
 
 /// Removes a link that is not in this leader's config. Unless a reload has removed it there, the

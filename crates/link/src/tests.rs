@@ -23,6 +23,7 @@ use remora_state::{
 };
 
 use crate::decode::{Catalog, decode};
+use crate::denials::Denials;
 use crate::diff::{Outputs, diff, diff_without_growth};
 use crate::fetch::{self, Observation};
 use crate::{
@@ -150,7 +151,7 @@ async fn no_broken_response_passes_for_a_catalog() {
             status_board: &Default::default(),
         };
         tokio::select! {
-            never = reader.run() => match never {},
+            never = reader.run(Denials::default()) => match never {},
             _ = receiver.changed() => {}
         }
         let Observation::Failing(outage) = receiver.borrow().clone() else { panic!("{text}") };
@@ -297,7 +298,11 @@ async fn an_overdue_catalog_is_an_outage_until_it_arrives() {
                     tokio::time::sleep(Duration::from_secs(100)).await;
                 }
             };
-            tokio::join!(other, tokio::time::sleep(Duration::from_secs(2)).then(|()| reader.run()))
+            tokio::join!(
+                other,
+                tokio::time::sleep(Duration::from_secs(2))
+                    .then(|()| reader.run(Denials::default()))
+            )
         };
         let writer = async {
             receiver.changed().await.unwrap();

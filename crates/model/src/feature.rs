@@ -109,6 +109,8 @@ pub enum Feature {
     TakenAddress,
     /// `PeerRequest::CheckPermissions`.
     LeaderPermissions,
+    /// `LinkErrorKind::Denied`.
+    DeniedServices,
 }
 
 impl Feature {
@@ -136,7 +138,7 @@ impl Feature {
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
             | ReturningServers | Surveys | BackupTime => 8,
             RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup
-            | EndedApps | TakenAddress | LeaderPermissions => 9,
+            | EndedApps | TakenAddress | LeaderPermissions | DeniedServices => 9,
         }
     }
 }
@@ -199,6 +201,7 @@ mod tests {
             (EndedApps, 9),
             (TakenAddress, 9),
             (LeaderPermissions, 9),
+            (DeniedServices, 9),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

@@ -123,7 +123,8 @@ pub use import_record::ImportId;
 pub use import_summary::{ImportConflict, ImportCounts, ImportRejected, ImportSummary};
 pub use key_diff::{KeyDiff, KnownKeys};
 pub use links::{
-    Freshness, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkedServices, NoPath, Unavailable,
+    DeniedServices, Freshness, LinkChange, LinkError, LinkErrorKind, LinkRow, LinkedServices,
+    NoPath, Unavailable,
 };
 pub use mirror::{IMPORT_MARK, MIRRORED, MIRRORED_NODE_CHECK};
 pub use mvcc::folder::FolderEntry;

@@ -12,7 +12,7 @@
 //! hour, lookups return the last catalog until an entry raises that age to one hour, and then fail
 //! with [`NoPath::Expired`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +30,9 @@ use crate::topic::{Topic, Touch};
 
 /// The folded names of the services that a link replicates.
 pub type LinkedServices = Arc<BTreeSet<Folded>>;
+
+/// The services that a link's token may no longer read, each with the age of its last instances.
+pub type DeniedServices = Arc<BTreeMap<Folded, Duration>>;
 
 /// A link as every agent knows it. Addresses and credentials stay in the servers' config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,10 +63,10 @@ pub struct LinkError {
     pub text: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkErrorKind {
     Unreachable,
-    /// The response has an error status, or the link's token may not read a service.
+    /// The response has an error status. Below `Feature::DeniedServices`, it also stands for `Denied`.
     Rejected,
     /// The response is malformed, contradictory or too large.
     Invalid,
@@ -71,6 +74,8 @@ pub enum LinkErrorKind {
     Incomplete,
     /// The leader's config lacks the link.
     Unconfigured,
+    /// The link's token may not read some services. This outlasts the errors of an outage.
+    Denied(DeniedServices),
 }
 
 /// Why the catalog of another datacenter cannot be read. The texts begin like Consul's.
@@ -123,6 +128,22 @@ impl LinkRow {
         }
     }
 
+    /// Like [`Self::age`], for a lookup. One service can be stale while the link works.
+    pub fn age_of(&self, service: Option<&str>) -> Option<Duration> {
+        let denied = self.denied_services().zip(service);
+        match denied.and_then(|(ages, name)| ages.get(&Folded::new(name))) {
+            Some(age) => Some(*age + self.age().unwrap_or_default()),
+            None => self.age(),
+        }
+    }
+
+    pub fn denied_services(&self) -> Option<&DeniedServices> {
+        match &self.error.as_ref()?.kind {
+            LinkErrorKind::Denied(services) => Some(services),
+            _ => None,
+        }
+    }
+
     pub fn is_expired(&self) -> bool {
         self.age().is_some_and(|age| age >= self.max_stale)
     }
@@ -138,10 +159,10 @@ impl LinkRow {
 }
 
 impl LinkErrorKind {
-    pub fn as_str(self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             LinkErrorKind::Unreachable => "unreachable",
-            LinkErrorKind::Rejected => "rejected",
+            LinkErrorKind::Rejected | LinkErrorKind::Denied(_) => "rejected",
             LinkErrorKind::Invalid => "invalid",
             LinkErrorKind::Incomplete => "incomplete",
             LinkErrorKind::Unconfigured => "unconfigured",
@@ -223,7 +244,7 @@ impl State {
     pub fn catalog_for(&self, name: &str, service: &str) -> Result<(State, bool), Unavailable> {
         let remote = self.in_datacenter(name)?;
         remote.require_service(service).map_err(|why| Unavailable::NotHeld(name.into(), why))?;
-        Ok((remote, self.link(name).is_some_and(|link| link.age().is_some())))
+        Ok((remote, self.link(name).is_some_and(|link| link.age_of(Some(service)).is_some())))
     }
 
     /// Returns all that a link has replicated, however stale or incomplete it is.

@@ -53,6 +53,15 @@ fn check_denials(manager: &Client, policy: &str, local: &Agent, datacenter: &str
         assert_eq!(count("db"), Some(1));
         is_reported() && count("web") == Some(2)
     });
+    for (service, is_current) in [("db", "false"), ("web", "true")] {
+        for route in ["health/service", "health/checks", "catalog/service"] {
+            let response = client.get(&format!("/v1/{route}/{service}?dc={datacenter}")).unwrap();
+            assert_eq!(response.header("x-consul-knownleader"), Some(is_current), "{route}");
+        }
+        let name = format!("{service}.service.{datacenter}.consul");
+        let answer = run_ok(local, &format!("dig @{} -p 8600 {name}", local.spec.loopback.0));
+        assert_eq!(answer.contains("EDE: 3"), is_current == "false", "{answer}");
+    }
     let status = run_ok(local, "remora status --check; echo \"exit $?\"");
     assert!(!status.ends_with("exit 0\n"), "{status}");
     put(manager, "/v1/catalog/deregister", json!({ "Node": "vm", "ServiceID": "web" }));

@@ -73,16 +73,16 @@ async fn read_catalog(
     options: &Options,
     entry: Arc<CacheEntry>,
 ) -> Result<CachedResponse> {
-    let mut cached = read_entry(call, Class::Catalog, options, entry).await?;
+    let mut cached = read_entry(call, Class::Catalog, options, entry.clone()).await?;
     let Some(datacenter) = call.linked() else { return Ok(cached) };
     let link = call.frontend.cluster.snapshot().link(datacenter).cloned();
-    let age = link.as_ref().and_then(|link| link.age());
+    let age = link.as_ref().and_then(|link| link.age_of(entry.service()));
     if options.max_stale.is_some_and(|max| age > Some(max)) {
         return Err(ConsulError::internal(format!(
             "No path to datacenter {datacenter:?}: its catalog is older than the request's max_stale"
         )));
     }
-    cached.freshness.add_age_of(link.as_deref());
+    cached.freshness.add_age_of(link.as_deref(), entry.service());
     Ok(cached)
 }
 

@@ -40,6 +40,10 @@ impl CacheableQuery for LinkedQuery {
         state.in_datacenter(&self.datacenter).map_or([Index::MAX; 2], |it| self.query.stamp(&it))
     }
 
+    fn service(&self) -> Option<&str> {
+        self.query.service()
+    }
+
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         self.evaluate(acl_filter, |remote| self.query.admit(remote))
     }

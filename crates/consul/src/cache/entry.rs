@@ -142,6 +142,10 @@ impl CacheEntry {
         self.query.topics()
     }
 
+    pub fn service(&self) -> Option<&str> {
+        self.query.service()
+    }
+
     /// Checks that the caller may make the query, according to this state.
     pub fn admit(&self, state: &State) -> Result<()> {
         let hidden = AtomicBool::new(false);

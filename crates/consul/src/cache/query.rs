@@ -28,6 +28,11 @@ pub trait CacheableQuery: Send + Sync {
         [self.mark(state).index, 0]
     }
 
+    /// Returns the service, if the query looks one up.
+    fn service(&self) -> Option<&str> {
+        None
+    }
+
     /// Returns an error if the caller may not even wait for the response.
     fn admit(&self, _: &AclFilter<'_>) -> Result<()> {
         Ok(())

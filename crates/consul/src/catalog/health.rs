@@ -46,6 +46,10 @@ impl CacheableQuery for ServiceHealthQuery {
         QueryIndex { index: state.service_health_index(name), found: state.has_service(name) }
     }
 
+    fn service(&self) -> Option<&str> {
+        Some(&self.wanted.name)
+    }
+
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {
         Ok(acl_filter.state.require_service(&self.wanted.name)?)
     }
@@ -136,6 +140,10 @@ impl CacheableQuery for ServiceChecksQuery {
     fn stamp(&self, state: &State) -> [u64; 2] {
         let name = &self.wanted.name;
         [state.service_checks_index(name), state.service_catalog_index(name)]
+    }
+
+    fn service(&self) -> Option<&str> {
+        Some(&self.wanted.name)
     }
 
     fn admit(&self, acl_filter: &AclFilter<'_>) -> Result<()> {

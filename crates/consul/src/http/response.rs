@@ -44,8 +44,8 @@ pub struct QueryMeta {
 
 impl QueryMeta {
     /// Marks the rows of a failing link as those of an agent without a leader are.
-    pub fn add_age_of(&mut self, link: Option<&LinkRow>) {
-        if let Some(age) = link.and_then(LinkRow::age) {
+    pub fn add_age_of(&mut self, link: Option<&LinkRow>, service: Option<&str>) {
+        if let Some(age) = link.and_then(|link| link.age_of(service)) {
             self.known_leader = false;
             self.last_contact = self.last_contact.max(age);
         }

@@ -57,7 +57,7 @@ async fn behind_a_balancer_an_idle_link_blocks_and_the_status_says_why() {
         assert!(status_board.entries()[0].1.text.contains("load balancer"));
     };
     tokio::select! {
-        never = reader.run() => match never {},
+        never = reader.run(Denials::default()) => match never {},
         () = writer => {}
         () = check => {}
     }

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::*;
-use crate::commit::row_between;
+use crate::commit::{row_between, row_during};
 use crate::denials::{Denials, Missing};
+use crate::fetch::Outage;
 use crate::rights::{Item, find_denied};
 
 /// A link that lists `web` and `DB`, with the catalog that it has stored.
@@ -67,8 +68,10 @@ impl Replica {
         remote.is_filtered = remote.changed.is_none() && !lacking.is_empty();
         let stored = self.state.link_catalog("dc2");
         let missing = self.denials.find_missing(&self.config, &stored, &remote);
-        self.denials.record(missing, &lacking.iter().cloned().collect(), self.age, self.now);
-        if !self.denials.apply(&mut remote, &stored, &self.config, self.now) {
+        let lacking = lacking.iter().cloned().collect();
+        if self.denials.record(missing, &lacking, self.age, self.now)
+            || !self.denials.apply(&mut remote, &stored, &self.config, self.now)
+        {
             return None;
         }
         let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
@@ -158,6 +161,46 @@ fn kept_instances_go_once_the_service_is_readable_and_empty() {
     assert!(replica.receive(&json!({ "Changed": [], "Nodes": [] }), &[]).is_none());
     assert!(replica.receive(&web, &[]).unwrap().denial.is_none());
     assert!(replica.instances("db").is_empty());
+}
+
+#[test]
+fn a_catalog_that_may_be_older_than_a_grant_is_read_again() {
+    let (mut replica, web) = (Replica::with_both_services(), whole(&[instance("web", 1)]));
+    replica.receive(&web, &denied_service("db")).unwrap();
+    assert!(replica.receive(&web, &[]).is_none());
+    assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
+
+    let (mut replica, both) = (Replica::with_both_services(), ["web", "db"]);
+    replica.receive(&web, &denied_service("db")).unwrap();
+    let shown = replica.receive(&whole(&both.map(|name| instance(name, 2))), &[]);
+    assert!(shown.unwrap().denial.is_none(), "a catalog with the service is used at once");
+}
+
+#[test]
+fn a_denied_service_is_stale_and_ages_across_an_election() {
+    let (mut replica, web) = (Replica::with_both_services(), whole(&[instance("web", 1)]));
+    replica.receive(&web, &denied_service("db")).unwrap();
+    replica.now += Duration::from_secs(40);
+    let denial = replica.receive(&web, &denied_service("db")).unwrap().denial.unwrap();
+    let error = request::error(LinkErrorKind::Denied(denial.kept), "");
+    let row = LinkRow { error: Some(error), ..row_listing(None) };
+    let ages = [Some("DB"), Some("web"), None].map(|service| row.age_of(service));
+    assert_eq!(ages, [Some(Duration::from_secs(40)), None, None]);
+
+    let error = request::error(LinkErrorKind::Unreachable, "down");
+    let outage = Outage { error, since: Instant::now(), inherited: Duration::from_secs(5) };
+    let row = row_during(Some(&outage), Some(&row), &row);
+    let ages = [Some("db"), Some("web")].map(|service| row.age_of(service).unwrap().as_secs());
+    assert_eq!(ages, [45, 5]);
+
+    replica.denials = Denials::resume(&row);
+    let presumed = replica.denials.lacking(&replica.find_missing(&web));
+    assert_eq!(presumed, denied_service("db").into(), "if the new leader gets no answer");
+    for (seconds, expected) in [(0, 1), (19, 1), (1, 0)] {
+        replica.now += Duration::from_secs(seconds);
+        replica.receive(&web, &denied_service("db")).unwrap();
+        assert_eq!(replica.instances("db").len(), expected, "{seconds}");
+    }
 }
 
 #[test]
