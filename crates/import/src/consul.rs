@@ -34,6 +34,8 @@ pub struct Options<'a> {
     pub force: bool,
     /// Deletes what Consul does not have.
     pub prune: bool,
+    /// Copies ACL objects that may undo a revocation, if the record of the earlier import is missing.
+    pub with_access: bool,
     pub no_acls: bool,
     pub only_acls: bool,
     /// Also mirrors the nodes of Consul's agents, and copies changes until stopped.

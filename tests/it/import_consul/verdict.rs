@@ -167,6 +167,58 @@ fn no_import_brings_back_a_deleted_policy_role_or_lent_token() {
 
 #[test]
 #[ignore = "needs Consul"]
+fn an_import_without_its_record_revives_nothing_unless_asked() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let [deleted, narrowed] = ["deleted", "narrowed"]
+        .map(|name| format!("/v1/acl/policy/{}", setup.create_policy(name, &reads("a"))));
+    import(&setup, &[]).unwrap();
+    let elsewhere = |state: &str, flags: &[&str]| {
+        let state = setup.dir.path().join(state);
+        import(&setup, &[&["--force", "--state", state.to_str().unwrap()], flags].concat())
+    };
+    put(consul, &narrowed, json!({ "Name": "narrowed", "Rules": reads("aa") }));
+    put(consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "narrowed" }] }));
+    elsewhere("first", &[]).expect("a narrowing and a new token need no record");
+
+    assert_eq!(remora.delete(&deleted).unwrap().status, 200);
+    put(remora, &narrowed, json!({ "Name": "narrowed", "Rules": reads("aaa") }));
+    for _ in 0..2 {
+        let refusal = elsewhere("second", &[]).unwrap_err();
+        assert_has(&refusal, &["policy deleted", "policy narrowed", "--state", "--with-access"]);
+        assert_ne!(remora.get(&deleted).unwrap().status, 200);
+    }
+    elsewhere("second", &["--with-access"]).unwrap();
+    assert_eq!(remora.get(&deleted).unwrap().status, 200);
+}
+
+#[test]
+#[ignore = "needs Consul"]
+fn a_query_gets_consuls_token_again_only_if_consul_changes_it() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let query = json!({ "Name": "q", "Token": TOKEN, "Service": { "Service": "web" } });
+    let created = consul.post("/v1/query", query.to_string()).unwrap().json();
+    let path = format!("/v1/query/{}", created["ID"].as_str().unwrap());
+    let modified = || remora.get(&path).unwrap().json()[0]["ModifyIndex"].as_u64().unwrap();
+    import(&setup, &[]).unwrap();
+    let imported = modified();
+    import(&setup, &["--force"]).unwrap();
+    assert_eq!(modified(), imported);
+
+    let mut rotated = query;
+    rotated["Token"] = create_token(&setup, json!({})).into();
+    assert_eq!(consul.put(&path, rotated.to_string()).unwrap().status, 200);
+    for flags in [&[][..], &["--force"]] {
+        import(&setup, flags).unwrap();
+    }
+    assert!(modified() > imported);
+}
+
+#[test]
+#[ignore = "needs Consul"]
 fn no_import_undoes_a_narrowing_in_remora() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

@@ -197,6 +197,16 @@ impl Item {
         matches!(self.kind, Kind::Policy | Kind::Role)
     }
 
+    /// Returns false for a query that runs with its caller's token.
+    pub(super) fn grants_rights(&self) -> bool {
+        self.kind != Kind::Query || self.lends_token()
+    }
+
+    /// Returns whether this is a query that runs with a token of its own.
+    pub(super) fn lends_token(&self) -> bool {
+        !self.text("Token").is_empty()
+    }
+
     pub(super) fn is_builtin(&self) -> bool {
         self.kind == Kind::Policy && BUILTIN.contains(&self.id.as_str())
     }

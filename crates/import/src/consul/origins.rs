@@ -126,8 +126,7 @@ impl Origins {
     /// Returns whether Consul's item grants rights, and its copy was deleted in Remora. One that a
     /// restore has removed looks the same, and must not be revived on a guess.
     pub(super) fn is_revoked(&self, item: &Item, in_remora: &Present<'_>) -> bool {
-        let grants_rights = item.kind != Kind::Query || !item.text("Token").is_empty();
-        grants_rights
+        item.grants_rights()
             && in_remora.find(item).is_none()
             && self.versions.contains_key(&name(item))
             && !self.is_renamed(item, in_remora)
@@ -145,11 +144,10 @@ impl Origins {
         let pair = in_remora.find(item).zip(self.counterparts.get(&name(item)));
         let Some((old, copy)) = pair else { return false };
         // The write of a query returns no index, so an import's own would pass for an edit. Only the
-        // removal of its token shows.
+        // removal of its token shows, and a difference to a query that Consul has not changed.
         if item.kind == Kind::Query {
-            return !item.text("Token").is_empty()
-                && old.text("Token").is_empty()
-                && !self.is_current(old);
+            let has_lost_token = !old.lends_token() && !self.is_current(old);
+            return item.lends_token() && (has_lost_token || self.is_current(item));
         }
         old.modified > copy.modified
     }
@@ -191,6 +189,14 @@ impl Origins {
     pub(super) fn set_current(&mut self, item: &Item) {
         self.pending.remove(&name(item));
         self.versions.insert(name(item), version(item));
+    }
+
+    /// Records an item that looks the same on both sides. The tokens of queries cannot be compared, so a
+    /// change that Consul has made to one stays due.
+    pub(super) fn set_equal(&mut self, item: &Item) {
+        if !item.lends_token() || !self.versions.contains_key(&name(item)) {
+            self.set_current(item);
+        }
     }
 
     /// Makes the next round compare the item with Remora's.

@@ -99,7 +99,7 @@ impl Obstacles {
     }
 }
 
-fn lines(items: &[String]) -> String {
+pub(super) fn lines(items: &[String]) -> String {
     let shown = items.iter().take(MAX_NAMES).map(|item| format!("\n  {}", printable(item)));
     let more = items.len().saturating_sub(MAX_NAMES);
     shown.chain((more > 0).then(|| format!("\n  and {more} more"))).collect()

@@ -20,6 +20,9 @@ pub(in crate::cli) struct Args {
     /// deleted
     #[arg(long, requires = "force")]
     prune: bool,
+    /// If the record of an earlier import is lost: copy ACLs although that may undo revocations
+    #[arg(long)]
+    with_access: bool,
     /// Copy no policies, roles, tokens, auth methods or binding rules
     #[arg(long)]
     no_acls: bool,
@@ -55,8 +58,8 @@ pub(super) async fn run(args: &Args, console: &dyn Console) -> Result {
     }
     let source = args.source.open(&common.api)?;
     let target = Target::connect(common.api.open_beside_consul()?, console).await?;
-    let Args { prune, no_acls, only_acls, follow, ref state, .. } = *args;
-    let options = Options { dry_run, force, prune, no_acls, only_acls, follow, state };
+    let Args { prune, with_access, no_acls, only_acls, follow, ref state, .. } = *args;
+    let options = Options { dry_run, force, prune, with_access, no_acls, only_acls, follow, state };
     if roll_back {
         return args.import.finish(consul::roll_back(&options, &source, &target).await?);
     }

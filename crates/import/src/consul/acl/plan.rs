@@ -1,6 +1,6 @@
 //! Decides which ACL objects and prepared queries an import writes and deletes.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use remora_admin_api::AgentStatus;
 use remora_text::printable;
@@ -8,7 +8,7 @@ use remora_text::printable;
 use super::super::client::Consul;
 use super::super::items::{Action, Item, Kind, Present};
 use super::super::origins::Origins;
-use super::super::target::{Obstacles, Target};
+use super::super::target::{Obstacles, Target, lines};
 use super::read::Side;
 use super::select::{Reason, Selection};
 use super::{
@@ -45,6 +45,10 @@ impl Mode<'_> {
 
     fn prunes(self) -> bool {
         matches!(self, Mode::Follow | Mode::Import(Options { prune: true, .. }))
+    }
+
+    fn is_trusted(self) -> bool {
+        matches!(self, Mode::Import(Options { with_access: true, .. }))
     }
 
     fn is_dry_run(self) -> bool {
@@ -95,8 +99,15 @@ pub(in crate::consul) async fn plan(
         own,
     };
 
+    let unrecorded = selection.copied.iter().filter(|item| !origins.has(item));
+    let has_gaps = extra::shows_earlier_import(&items, unrecorded);
+    let is_record_lost = has_gaps && !origins.has_items();
+    // A follower must not stop for a token that an operator has copied by hand.
+    if is_record_lost || has_gaps && !mode.follows() {
+        planner.check_unrecorded(origins)?;
+    }
     obstacles.refusals.extend(names::refusals(&items, &selection));
-    let deletions = planner.plan_deletions(origins, report);
+    let deletions = planner.plan_deletions(origins, is_record_lost, report);
     planner.check_left_out(&deletions, origins, obstacles, report);
     report_omissions(&selection, report);
     if has_tokens
@@ -109,7 +120,7 @@ pub(in crate::consul) async fn plan(
     if origins.enter_history(history) {
         planner.review_after_restore(origins);
     }
-    if !origins.has_items() && !extra::shows_earlier_import(&items, &selection.copied) {
+    if !origins.has_items() && !is_record_lost {
         origins.start = index;
     }
     planner.report_revoked(origins, report);
@@ -151,6 +162,19 @@ impl Planner<'_> {
         matches!(self.present.action(item), Action::Keep(_))
     }
 
+    fn action(&self, item: &Item, origins: &Origins) -> Action {
+        match self.present.action(item) {
+            // Remora shows no token of a query, so only the record tells that Consul's has changed. Any
+            // other write could replace a token that was narrowed in Remora.
+            Action::Keep(id)
+                if self.mode.forces() && item.lends_token() && !origins.is_current(item) =>
+            {
+                Action::Update(id)
+            }
+            action => action,
+        }
+    }
+
     /// Returns why writing the item could undo a revocation in Remora.
     fn find_revocation(&self, item: &Item, origins: &Origins) -> Option<&'static str> {
         let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
@@ -161,14 +185,43 @@ impl Planner<'_> {
         self.target.console.note(&printable(text));
     }
 
+    /// Without the record of the earlier import, what Remora lacks or has narrowed may be new in Consul,
+    /// or revoked in Remora. Only the operator knows which.
+    fn check_unrecorded(&self, origins: &Origins) -> Result<()> {
+        let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
+        let may_revive = |item: &&Item| match self.action(item, origins) {
+            Action::Keep(_) => false,
+            // The servers remember which tokens were imported.
+            Action::Create => item.kind != Kind::Token && item.grants_rights(),
+            Action::Update(_) | Action::Fill => {
+                item.grants_rights()
+                    && !gains::narrows(item, &self.present, self.items, copied, allows)
+            }
+            Action::Replace(_) => item.grants_rights(),
+        };
+        let labels: Vec<String> = copied.iter().filter(may_revive).map(Item::label).collect();
+        ensure!(
+            labels.is_empty() || self.mode.is_trusted(),
+            "nothing was imported: the record of the earlier import is missing, so these may have \
+             been revoked in Remora. Specify the --state of that import, or copy them with \
+             `remora import consul --only-acls --force --with-access`:{}",
+            lines(&labels)
+        );
+        Ok(())
+    }
+
     /// Returns the imported items that Consul no longer has, and reports the others that it lacks.
-    fn plan_deletions(&self, origins: &Origins, report: &mut Report) -> Vec<Item> {
+    fn plan_deletions(
+        &self,
+        origins: &Origins,
+        is_record_lost: bool,
+        report: &mut Report,
+    ) -> Vec<Item> {
         let (items, copied) = (self.items, &self.selection.copied);
         let extra = extra::only_in_remora(items, copied);
-        let is_unknown = !origins.has_items() && extra::shows_earlier_import(items, copied);
         let mut gone = Vec::new();
         for item in extra.iter().copied().filter(|item| !self.is_own(&item.id)) {
-            if is_unknown {
+            if is_record_lost {
                 report.differ(item.label(), UNKNOWN);
             } else if !origins.has(item) {
                 report.skip(item.label(), "it was created in Remora");
@@ -273,16 +326,10 @@ impl Planner<'_> {
                 continue;
             }
             origins.add(item);
-            let action = match self.present.action(item) {
-                // Whether the token of a query has changed is unknown.
-                Action::Keep(id) if self.mode.forces() && !item.text("Token").is_empty() => {
-                    Action::Update(id)
-                }
-                action => action,
-            };
+            let action = self.action(item, origins);
             match &action {
                 Action::Keep(_) => {
-                    origins.set_current(item);
+                    origins.set_equal(item);
                     unchanged.push(item.kind);
                     continue;
                 }

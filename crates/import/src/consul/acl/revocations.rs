@@ -242,6 +242,9 @@ mod tests {
         let origins = imported(&[query("secret")]);
         assert_eq!(verdict(&query("secret"), &[query("")], &origins), Some(EDITED));
         assert_eq!(verdict(&query(""), &[query("secret")], &origins), None);
+        let mut renamed = query("<hidden>");
+        renamed.body.insert("Name".to_owned(), "other".into());
+        assert_eq!(verdict(&query("secret"), &[renamed], &origins), Some(EDITED));
         assert_eq!(verdict(&query("first"), &[query("")], &imported(&[query("")])), None);
     }
 
