@@ -351,6 +351,10 @@ fn app_lets_no_stranger_read_a_file_with_keys() {
     let add_mode = "sed -i 's|/etc/web/keys|&, mode: \"0644\"|' app-web/remora.yaml";
     run_ok(&server, &as_admin(&format!("{add_mode}; {with_group}")));
 
+    // Another group must not leave the file with the former one.
+    let (_, error) = fails(&server, &as_admin(&format!("{app} --keys web/ --group other")));
+    assert!(error.contains("gives /etc/web/a to another group"), "{error}");
+
     // The arguments apply to the files that have neither key.
     let files = "echo '{ service: a, keys: [a/], template: [\"t.j2:/etc/a/a\"] }' > a.yaml; \
                  echo '{ service: b, group: own, template: [\"t.j2:/etc/b/b\"] }' > b.yaml; \

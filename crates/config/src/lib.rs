@@ -56,7 +56,7 @@ pub use ports::check_app_ports;
 pub use resolve::{Flags, resolve};
 pub use resolved::{HttpConfig, Resolved};
 pub use run::RunSection;
-pub use schema::{File, TemplateSection};
+pub use schema::{File, FilesSection, TemplateSection};
 pub use service::Service;
 pub use traces::{TRACES_PATH, TracesConfig, parse_collector_url};
 pub use upstream::UpstreamSection;

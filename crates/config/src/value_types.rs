@@ -270,7 +270,7 @@ impl<'de> Deserialize<'de> for Mode {
 }
 
 /// A user or group: a name or a number.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccountSetting(pub Account);
 
 impl<'de> Deserialize<'de> for AccountSetting {

@@ -10,6 +10,8 @@ use super::atomic_write::{PERMISSION_BITS, directory_of, stage_name, sync};
 use super::attributes::{self, CopiedAttributes};
 use super::error::WriteError;
 
+const GROUP_BITS: u32 = 0o070;
+
 /// Copies `file` to `copy`, and replaces a copy that is there already. Does nothing if there is no
 /// file. A `text` is stored instead of the file's content, and only the agent can read that copy.
 pub(super) fn keep(file: &Path, text: Option<&[u8]>, copy: &Path) -> Result<(), WriteError> {
@@ -25,11 +27,16 @@ pub(super) fn keep(file: &Path, text: Option<&[u8]>, copy: &Path) -> Result<(), 
     store(file, Some(&had), &text, copy)
 }
 
-/// Removes the permissions that `mode` lacks from a copy, if there is one.
-pub(super) fn restrict(copy: &Path, mode: u32) -> io::Result<()> {
+/// Removes the permissions that `mode` lacks from a copy, if there is one, and those of another group
+/// than `group`.
+pub(super) fn restrict(copy: &Path, mode: Option<u32>, group: Option<u32>) -> io::Result<()> {
     let Some(metadata) = fs::symlink_metadata(copy).ok().filter(Metadata::is_file) else {
         return Ok(());
     };
+    let mut mode = mode.unwrap_or(PERMISSION_BITS);
+    if group.is_some_and(|group| group != metadata.gid()) {
+        mode &= !GROUP_BITS;
+    }
     let had = metadata.mode() & PERMISSION_BITS;
     if had & mode == had { Ok(()) } else { attributes::set_mode(&File::open(copy)?, had & mode) }
 }
@@ -55,4 +62,22 @@ fn write(file: &Path, had: Option<&Metadata>, staged: &Path, text: &[u8]) -> io:
     }
     new.write_all(text)?;
     sync(&new)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_former_group_loses_its_access_to_a_copy() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let own = file.path().metadata().unwrap().gid();
+        for (group, expected) in [(None, 0o640), (Some(own), 0o640), (Some(own + 1), 0o600)] {
+            fs::set_permissions(file.path(), fs::Permissions::from_mode(0o640)).unwrap();
+            restrict(file.path(), Some(0o640), group).unwrap();
+            assert_eq!(file.path().metadata().unwrap().mode() & 0o777, expected, "{group:?}");
+        }
+    }
 }

@@ -14,6 +14,7 @@ use remora_model::limits;
 use remora_render::{DeniedKeys, Dependency, Error, Host, Outcome, Template};
 use remora_state::{NotHeld, State, Topic};
 
+use super::accounts::Owner;
 use super::atomic_write::{self, RequiredAttributes, StagedFile, WriteMethod};
 use super::command;
 use super::config::{Attributes, ShrinkLimit, TemplateSpec};
@@ -276,11 +277,12 @@ fn backup_path(spec: &TemplateSpec) -> PathBuf {
     spec.destination.with_added_extension("bak")
 }
 
-/// Takes the rights from the backup that the configured mode lacks, because it holds the same secrets.
+/// Takes the rights from the backup that the config does not give, because it holds the same secrets.
 fn restrict_backup(spec: &TemplateSpec) {
-    let Some(mode) = spec.attributes.mode else { return };
+    // The write of the file reports a group that does not exist.
+    let group = Owner::find(&spec.attributes).ok().and_then(|owner| owner.group);
     let path = backup_path(spec);
-    if let Err(error) = old_text::restrict(&path, mode) {
+    if let Err(error) = old_text::restrict(&path, spec.attributes.mode, group) {
         tracing::warn!(file = %path.display(), %error, "cannot restrict the mode of a backup");
     }
 }

@@ -28,9 +28,11 @@ const JOIN_TOKEN: &str = "join-token";
 const TEMPLATES: &str = "templates";
 /// Only the directory of an app has this file.
 const CLUSTER_ID: &str = "cluster-id";
-/// Marks a directory that `remora app` may write to. It has content only if the directory's apps read
-/// keys, and never if 0.4.0 or earlier has written it.
+/// Marks a directory that `remora app` may write to.
 const APP_MARKER: &str = ".remora-app";
+/// Marks a directory whose agent can read keys, so that each of its files needs a mode. Those of
+/// 0.4.0 lack it: their apps read files without a mode, also on new hosts.
+const MODES_MARKER: &str = ".needs-modes";
 /// Lists the directories of an app's rendered files, one on each line.
 const DIRECTORIES: &str = "directories";
 
@@ -50,6 +52,18 @@ fn write(dir: &Path, name: &str, contents: impl AsRef<[u8]>) -> Result<()> {
 
 fn write_installer(dir: &Path) -> Result<()> {
     write_with_mode(dir, INSTALLER, include_bytes!("setup/install.sh"), 0o700)
+}
+
+/// Has the installer require a mode for each file of the directory's config, or not.
+fn set_needs_modes(dir: &Path, needs_modes: bool) -> Result<()> {
+    let marker = dir.join(MODES_MARKER);
+    if needs_modes {
+        write(dir, MODES_MARKER, "This agent can read keys, so each of its files needs a mode.\n")?;
+    } else if marker.exists() {
+        std::fs::remove_file(&marker)
+            .with_context(|| format!("cannot delete {}", marker.display()))?;
+    }
+    Ok(())
 }
 
 fn write_with_mode(dir: &Path, name: &str, contents: &[u8], mode: u32) -> Result<()> {

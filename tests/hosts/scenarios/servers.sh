@@ -70,6 +70,9 @@ deploy app-web $edge
 cleared
 openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 | ssh s3.example 'cat >s3.example/api-ca.key; s3.example/install'
 await reports s1.example '`http.tls.ca_key` must be equal.* on s3'
+# A server can read every key, so its files need a mode too.
+fails 'specify who can read it' on s3.example \
+    'echo "files: [{ prefix: web/, directory: /etc/web }]" >>s3.example/remora.yaml; s3.example/install'
 # No replaced secret stays, nor one that an earlier installer has kept. Configs keep their copies.
 on s3.example 'install -g remora -m 0640 /etc/remora/management-token{,.~1~}'
 deploy cluster/s3.example s3.example

@@ -13,7 +13,10 @@ use remora_model::{Feature, Role, TokenId};
 
 use super::cluster_dir::{CA_KEY, ClusterDir};
 use super::init::{ADMIN, MANAGEMENT_TOKEN, Server};
-use super::{CONFIG, JOIN_TOKEN, config_edit, install_commands, read, write, write_installer};
+use super::{
+    CONFIG, JOIN_TOKEN, MODES_MARKER, config_edit, install_commands, read, set_needs_modes, write,
+    write_installer,
+};
 use crate::cli::Result;
 use crate::cli::connection::ApiArgs;
 use crate::cli::console::output;
@@ -83,6 +86,9 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     write(&target, JOIN_TOKEN, format!("{token}\n"))?;
     write_installer(&target)?;
+    if own.is_none() {
+        set_needs_modes(&target, source.join(MODES_MARKER).exists())?;
+    }
     write(&target, CONFIG, text)?;
     for (other, text, _) in &updated {
         write(other, CONFIG, text)?;

@@ -162,11 +162,9 @@ fn claim_dir(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
         dir.display()
     );
     super::create_dir(dir)?;
-    // The installer reads this.
-    let note =
-        if plan.reads_keys { "The apps read keys, so every file needs a mode.\n" } else { "" };
-    fs::write(dir.join(APP_MARKER), note)
+    fs::write(dir.join(APP_MARKER), "")
         .with_context(|| format!("cannot write to {}", dir.display()))?;
+    super::set_needs_modes(dir, plan.reads_keys)?;
     write(dir, ".gitignore", format!("{JOIN_TOKEN}\n"))?;
     write_installer(dir)
 }
@@ -261,11 +259,18 @@ fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
     // The installer refuses an invalid config.
     let Ok(config) = remora_config::parse(&path, &text) else { return Ok(()) };
     if plan.reads_keys
-        && let Some(file) = find_exposed(&config)
+        && let Some(file) = find_exposed(&config.templates, &config.files)
     {
         bail!(
             "{} was edited, and lets every user of the host read {}: add the `group` and `mode` of \
              --group or --mode to that entry",
+            path.display(),
+            file.display()
+        );
+    }
+    if let Some(file) = plan.find_other_group(&config.templates) {
+        bail!(
+            "{} was edited, and gives {} to another group than --group: make both the same",
             path.display(),
             file.display()
         );

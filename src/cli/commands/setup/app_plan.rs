@@ -8,7 +8,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use remora_config::{Advertise, File, Flags, Service, TemplateSection, UpstreamSection};
+use remora_config::{Advertise, FilesSection, Flags, Service, TemplateSection, UpstreamSection};
 use remora_model::validate_service_name;
 
 use crate::cli::commands::agent::entries::{
@@ -215,16 +215,27 @@ impl Plan {
     /// Fails if every user of the host could read a file that may have the values of keys.
     pub fn check_access(&self) -> Result<()> {
         if self.reads_keys
-            && let Some(template) = self.templates.iter().find(|template| template.mode.is_none())
+            && let Some(file) = find_exposed(&self.templates, &[])
         {
             bail!(
                 "{} may hold the values of keys: specify who can read it. Add --group GROUP for the \
                  app's group, or --mode 0644 for every user of the host. In an app's file, the keys \
                  are `group` and `mode`",
-                template.destination.display()
+                file.display()
             );
         }
         Ok(())
+    }
+
+    /// Returns a file of an edited config whose planned group that config gives to no file at all.
+    /// The group has then changed since the edit, and the former one would keep its access.
+    pub fn find_other_group(&self, edited: &[TemplateSection]) -> Option<&Path> {
+        let outdated = self.templates.iter().find(|planned| {
+            edited.iter().any(|template| template.destination == planned.destination)
+                && planned.mode.is_some_and(|mode| mode.0 & OTHERS_READ == 0)
+                && edited.iter().all(|template| template.group != planned.group)
+        });
+        outdated.map(|template| template.destination.as_path())
     }
 
     /// Checks the config as an agent does, except for what depends on its host.
@@ -286,12 +297,15 @@ fn rule(resource: &str, name: &str, level: &str) -> String {
     format!("{resource} {} {{ policy = \"{level}\" }}\n", json!(name))
 }
 
-/// Returns a file or directory of the config that has no mode, so that every user can read it.
-pub(super) fn find_exposed(config: &File) -> Option<&Path> {
-    if let Some(template) = config.templates.iter().find(|template| template.mode.is_none()) {
+/// Returns a file or directory that has no mode, so that every user can read it.
+pub(super) fn find_exposed<'a>(
+    templates: &'a [TemplateSection],
+    files: &'a [FilesSection],
+) -> Option<&'a Path> {
+    if let Some(template) = templates.iter().find(|template| template.mode.is_none()) {
         return Some(template.destination.as_path());
     }
-    let mut exposed = config.files.iter().filter(|entry| entry.mode.is_none());
+    let mut exposed = files.iter().filter(|entry| entry.mode.is_none());
     exposed.find_map(|entry| entry.directory.as_deref().or(entry.file.as_deref()))
 }
 
@@ -419,7 +433,7 @@ mod tests {
         ] {
             let text = format!("{list}: [{{ {entry} }}]");
             let config = remora_config::parse(Path::new("c"), &text).unwrap();
-            let exposed = find_exposed(&config);
+            let exposed = find_exposed(&config.templates, &config.files);
             assert_eq!(exposed, expected.then_some(Path::new("/f")), "{text}");
         }
     }

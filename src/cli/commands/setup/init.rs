@@ -163,6 +163,7 @@ fn create(args: &Args, dir: &Path) -> anyhow::Result<()> {
         write(&dir, MANAGEMENT_TOKEN, &management_token)?;
         write(&dir, CA_KEY, authority.key_pem()?)?;
         write_installer(&dir)?;
+        super::set_needs_modes(&dir, true)?;
     }
     let admin = root.join(ADMIN);
     write(&admin, MANAGEMENT_TOKEN, &management_token)?;

@@ -12,7 +12,7 @@ use remora_identity::DataDir;
 use remora_lifecycle::disk::RealDisk;
 
 use super::super::app_plan::find_exposed;
-use super::super::{APP_MARKER, CLUSTER_ID, CONFIG, INSTALLER, TEMPLATES, read};
+use super::super::{CLUSTER_ID, CONFIG, INSTALLER, MODES_MARKER, TEMPLATES, read};
 use super::config::HostConfig;
 use super::{Args, DATA, ETC, SECRETS, agent, files, groups, polkit, system};
 use crate::cli::commands::check_config;
@@ -70,15 +70,14 @@ fn check_config() -> Result<()> {
     }
     // A copy may have lost its modes, and a key that others can read is invalid.
     system::run("chmod", ["-R", "go-rwx", "."])?;
-    check_modes(&file, Path::new(APP_MARKER))?;
+    if Path::new(MODES_MARKER).exists() {
+        check_modes(&file)?;
+    }
     check_config::check(file, Path::new(CONFIG)).map_err(|failure| failure.error)
 }
 
-/// Refuses an edit that `remora app` would refuse. The marker is empty if the apps read no keys, and in
-/// the directories of earlier releases: their apps read files without a mode, also on new hosts.
-fn check_modes(config: &File, marker: &Path) -> Result<()> {
-    let needs_modes = marker.metadata().is_ok_and(|marker| marker.len() > 0);
-    if needs_modes && let Some(file) = find_exposed(config) {
+fn check_modes(config: &File) -> Result<()> {
+    if let Some(file) = find_exposed(&config.templates, &config.files) {
         bail!(
             "{} may hold the values of keys: specify who can read it. Add the app's `group` and \
              `mode: \"0640\"` to that entry, or `mode: \"0644\"` for every user of the host",
@@ -139,24 +138,4 @@ fn check_identity(config: &HostConfig, installed: &HostConfig) -> Result<()> {
 fn stored_cluster() -> Option<u128> {
     let identity = DataDir::new(Arc::new(RealDisk), DATA.into()).read_identity().ok()??;
     identity.admitted.map(|it| it.cluster).or(identity.lost.map(|it| it.cluster))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_current_directory_of_an_app_needs_modes() {
-        let dir = tempfile::tempdir().unwrap();
-        let marker = dir.path().join(APP_MARKER);
-        let text = "files: [{ prefix: web/, directory: /etc/web }]";
-        let config = remora_config::parse(Path::new(CONFIG), text).unwrap();
-        // The directory of a server, and then that of an app without keys or of an earlier release.
-        check_modes(&config, &marker).unwrap();
-        fs::write(&marker, "").unwrap();
-        check_modes(&config, &marker).unwrap();
-        fs::write(&marker, "text").unwrap();
-        let error = check_modes(&config, &marker).unwrap_err().to_string();
-        assert!(error.contains("/etc/web") && error.contains("`mode"), "{error}");
-    }
 }
