@@ -369,4 +369,6 @@ fn a_revoked_agent_is_cut_off_whether_it_is_an_edge_or_a_server() {
     });
     write(leader, "secret", "changed");
     assert!(!members(leader).contains(name));
+    let error = refused(leader, &["revoke", name]);
+    assert!(error.contains("join-token retire"), "a retry must not hide the token: {error}");
 }

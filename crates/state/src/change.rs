@@ -134,6 +134,7 @@ impl Changes {
                     | Change::Name(NameChange::TokenName(..) | NameChange::FormerServer(..))
                     | Change::Name(NameChange::TokenServer(..) | NameChange::TokenLeftBehind(..))
                     | Change::Name(NameChange::TokenRegistersByPolicy(_))
+                    | Change::Name(NameChange::ExcludedToken(..))
             )
         };
         if !self.rows.iter().any(is_secret) {

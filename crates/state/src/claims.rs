@@ -126,6 +126,9 @@ pub enum NameChange {
     /// The last removed agent whose host may hold this token, which admits any server. The row is
     /// deleted with the token. Servers only, from `Feature::ServerTokens` on.
     TokenLeftBehind(TokenId, Folded),
+    /// The token with which an excluded agent had joined. The row is deleted with the exclusion. Servers
+    /// only, from `Feature::ServerTokens` on.
+    ExcludedToken(Folded, TokenId),
 }
 
 /// The tables of claims, of service limits, and of the tokens that members joined with.
@@ -148,6 +151,7 @@ pub(super) struct Names {
     pub members_by_policy: OrdMap<NodeId, ()>,
     pub apps_ended: OrdSet<NodeId>,
     pub tokens_left_behind: OrdMap<TokenId, Folded>,
+    pub excluded_tokens: OrdMap<Folded, TokenId>,
 }
 
 impl Names {
@@ -186,7 +190,11 @@ impl Names {
             }
             NameChange::TokenCreated(id, index) => _ = self.token_indexes.insert(*id, *index),
             NameChange::Exclusion(name, row) => {
-                _ = put_row(&mut self.exclusions, name, row.as_ref())
+                put_row(&mut self.exclusions, name, row.as_ref());
+                self.excluded_tokens.remove(name);
+            }
+            NameChange::ExcludedToken(name, id) => {
+                self.excluded_tokens.insert(name.clone(), *id);
             }
             NameChange::TokenName(id, name) => _ = self.token_names.insert(*id, name.clone()),
             NameChange::FormerServer(name, row) => {

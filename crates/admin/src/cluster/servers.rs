@@ -130,7 +130,10 @@ pub(super) async fn revoke(
     // The removal erases which token the agent has joined with.
     let before = parts.cluster.snapshot();
     let id = parts.cluster.revoke(&node).await?;
-    let token = id.and_then(|id| before.token_for_other_names(before.agent(id)?));
+    let token = match id {
+        Some(id) => before.agent(id).and_then(|agent| before.token_for_other_names(agent)),
+        None => parts.cluster.snapshot().token_of_excluded(&Folded::new(&node)),
+    };
     Ok(Json(RevokeResponse {
         revoked: id.map_or(0, |id| id.0),
         excluded: parts.cluster.excludes_removed(),

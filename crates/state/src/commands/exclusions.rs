@@ -5,7 +5,7 @@
 //! another, so the queries for such tokens are here too.
 
 use remora_access::MANAGEMENT;
-use remora_model::{Folded, Member, NodeId, NodeName, Role, TokenId, limits};
+use remora_model::{Feature, Folded, Member, NodeId, NodeName, Role, TokenId, limits};
 
 use super::change_set::ChangeSet;
 use super::{join_tokens, members};
@@ -21,7 +21,12 @@ pub(super) fn exclude(change_set: &mut ChangeSet<'_>, id: NodeId) -> Decision {
     let base = change_set.base();
     let member = base.agent(id).ok_or(CommandRejected::NoMember(id))?;
     let is_server = member.role == Role::Server;
-    put(change_set, member.name.folded(), is_server.then_some(id));
+    put(
+        change_set,
+        member.name.folded(),
+        is_server.then_some(id),
+        base.token_for_other_names(member),
+    );
     if !is_server {
         join_tokens::mark_left_behind(
             change_set,
@@ -41,12 +46,19 @@ pub(super) fn exclude_name(change_set: &mut ChangeSet<'_>, name: &NodeName) -> D
         return Err(CommandRejected::NameTaken(name.clone()));
     }
     // Repeating an exclusion needs no room, and must not evict another one.
+    let token = change_set.base().token_of_excluded(&name.folded());
     readmit(change_set, &name.folded());
-    put(change_set, name.folded(), None);
+    put(change_set, name.folded(), None, token);
     Ok(Outcome::Done)
 }
 
-fn put(change_set: &mut ChangeSet<'_>, name: Folded, server: Option<NodeId>) {
+/// `token` admits the agent's host under another name.
+fn put(
+    change_set: &mut ChangeSet<'_>,
+    name: Folded,
+    server: Option<NodeId>,
+    token: Option<TokenId>,
+) {
     let exclusions = &change_set.state().names.exclusions;
     if exclusions.len() >= limits::EXCLUDED_NAMES {
         let oldest = exclusions.iter().min_by_key(|(_, row)| row.index);
@@ -56,7 +68,10 @@ fn put(change_set: &mut ChangeSet<'_>, name: Folded, server: Option<NodeId>) {
         }
     }
     let row = Exclusion { index: change_set.index(), server };
-    change_set.push(Change::Name(NameChange::Exclusion(name, Some(row))));
+    change_set.push(Change::Name(NameChange::Exclusion(name.clone(), Some(row))));
+    if let Some(token) = token.filter(|_| change_set.base().supports(Feature::ServerTokens)) {
+        change_set.push(Change::Name(NameChange::ExcludedToken(name, token)));
+    }
 }
 
 pub(super) fn readmit(change_set: &mut ChangeSet<'_>, name: &Folded) -> Outcome {
@@ -85,14 +100,20 @@ impl State {
     /// Returns a join token with which an agent's host could join under another name: a new one, or
     /// that of another agent with this token, while that agent is down.
     pub fn token_for_other_names(&self, agent: &Member) -> Option<TokenId> {
-        let has_other_agents = |token: TokenId| {
-            self.names.member_tokens.iter().any(|(id, own)| *own == token && *id != agent.id)
-        };
-        self.tokens_on_host(agent)
-            .filter_map(|id| self.token(id))
-            .filter(|row| !self.names.token_servers.contains_key(&row.def.id))
-            .find(|row| !row.is_spent(self.stamp) || has_other_agents(row.def.id))
-            .map(|row| row.def.id)
+        self.tokens_on_host(agent).find(|token| self.admits_other_names(*token, Some(agent.id)))
+    }
+
+    /// Like [`Self::token_for_other_names`], after the agent was removed.
+    pub fn token_of_excluded(&self, name: &Folded) -> Option<TokenId> {
+        let token = self.names.excluded_tokens.get(name).copied();
+        token.filter(|token| self.admits_other_names(*token, None))
+    }
+
+    fn admits_other_names(&self, token: TokenId, agent: Option<NodeId>) -> bool {
+        let mut members = self.names.member_tokens.iter();
+        let has_other_agents = members.any(|(id, own)| *own == token && Some(*id) != agent);
+        !self.names.token_servers.contains_key(&token)
+            && self.token(token).is_some_and(|row| has_other_agents || !row.is_spent(self.stamp))
     }
 
     /// Returns a removed agent whose host may hold a join token that admits servers under any name,
@@ -109,11 +130,12 @@ impl State {
             .find(|(_, token)| self.token(*token).is_some_and(|row| self.admits_any_server(row)))
     }
 
-    /// Returns the join tokens that an agent's host may hold. Any server may have the shared one: the
-    /// first has not joined, and the token that another was given may never have been installed.
+    /// Returns the join tokens that an agent's host may hold. A server may have any that admits servers:
+    /// a member never presents the token in its config, so the cluster cannot know which that is.
     pub(super) fn tokens_on_host(&self, agent: &Member) -> impl Iterator<Item = TokenId> {
-        let shared = self.shared_token().filter(|_| agent.role == Role::Server);
-        self.token_of(agent.id).into_iter().chain(shared)
+        let is_server = agent.role == Role::Server;
+        let unbound = self.tokens().filter(move |row| is_server && self.admits_any_server(row));
+        self.token_of(agent.id).into_iter().chain(unbound.map(|row| row.def.id))
     }
 
     /// Returns the server token of `remora join-token --offline`, unless that is retired.

@@ -99,11 +99,12 @@ const TOKEN_NAMES: u8 = 145;
 const FORMER_SERVERS: u8 = 146;
 /// Absent until a backup was saved at feature level 8.
 const LAST_BACKUP: u8 = 147;
-/// All four are absent below feature level 9.
+/// All five are absent below feature level 9.
 const TOKEN_SERVERS: u8 = 148;
 const TOKENS_BY_POLICY: u8 = 149;
 const APPS_ENDED: u8 = 150;
 const LEFT_BEHIND: u8 = 151;
+const EXCLUDED_TOKENS: u8 = 152;
 
 /// Writes every row of a part of the state.
 pub(super) fn write(
@@ -174,6 +175,11 @@ pub(super) fn write(
             state.names.tokens_by_policy.iter().try_for_each(|id| out.row(TOKENS_BY_POLICY, id))?;
             state.names.apps_ended.iter().try_for_each(|id| out.row(APPS_ENDED, id))?;
             state.names.tokens_left_behind.iter().try_for_each(|row| out.row(LEFT_BEHIND, &row))?;
+            state
+                .names
+                .excluded_tokens
+                .iter()
+                .try_for_each(|row| out.row(EXCLUDED_TOKENS, &row))?;
             if let Some(record) = &state.import {
                 out.row(IMPORT, &record.head)?;
                 record.own_keys.iter().try_for_each(|key| out.row(IMPORT_OWN_KEYS, key))?;
@@ -321,6 +327,7 @@ impl Tables {
                 self.state.names.apps_ended.insert(id);
             }),
             LEFT_BEHIND => load(rows, &mut self.state.names.tokens_left_behind),
+            EXCLUDED_TOKENS => load(rows, &mut self.state.names.excluded_tokens),
             LAST_BACKUP => each(rows, |time| self.state.last_backup = Some(time)),
             IMPORT => each(rows, |head| self.import.get_or_insert_default().head = head),
             IMPORT_OWN_KEYS => each(rows, |key: Key| {

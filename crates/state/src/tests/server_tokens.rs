@@ -294,3 +294,34 @@ fn removing_a_server_spends_a_token_that_is_not_bound_to_it() {
     run(&mut store, Command::Name(NameCommand::Readmit(Folded::new("n3"))));
     assert!(joins(&mut store, "n3", Role::Server, ADDED));
 }
+
+#[test]
+fn a_repeated_revocation_finds_the_token_until_that_is_retired() {
+    let mut store = TestStore::founded();
+    let names = ["e1", "e2"].map(Folded::new);
+    for name in &names {
+        assert!(joins(&mut store, name.as_str(), Role::Edge, 2));
+        let exclusion = NameCommand::Exclude(id_of(&store, name.as_str()));
+        run(&mut store, Command::Name(exclusion));
+    }
+    for name in ["e1", "e2", "e1", "unknown"] {
+        run(&mut store, Command::Name(NameCommand::ExcludeName(NodeName::new(name).unwrap())));
+        let expected = (name != "unknown").then_some(TokenId(2));
+        assert_eq!(store.state.token_of_excluded(&Folded::new(name)), expected, "{name}");
+    }
+    run(&mut store, Command::Name(NameCommand::Readmit(names[1].clone())));
+    assert_eq!(store.state.token_of_excluded(&names[1]), None);
+    run(&mut store, Command::TokenRetire(TokenId(2)));
+    assert_eq!(store.state.token_of_excluded(&names[0]), None);
+}
+
+#[test]
+fn a_removed_server_may_hold_any_unbound_token_that_is_older_than_its_removal() {
+    let put = Command::TokenPut(TokenPut { def: def(ADDED), ttl: None, uses: None });
+    let mut store = initialized();
+    remove(&mut store, "n2");
+    run(&mut store, put);
+    assert_eq!(store.state.server_token_left_behind(), None);
+    remove(&mut store, "n3");
+    assert_eq!(store.state.server_token_left_behind(), Some((&Folded::new("n3"), TokenId(ADDED))));
+}
