@@ -20,8 +20,7 @@ pub(super) struct Pending {
     pub(super) answer: Option<Answer>,
     /// `None` if the request relies on no permission that the cluster could withdraw.
     pub(super) author: Option<Author>,
-    /// The agent had no leader when the request arrived, or was starting, so it may have authorized the
-    /// request by outdated ACLs.
+    /// The agent may have authorized the request by outdated ACLs.
     pub(super) is_unconfirmed: bool,
 }
 

@@ -296,12 +296,17 @@ impl Worker {
         match request {
             Request::Local(request, author, answer) => {
                 self.has_credentials |= node_key::has_credentials(&request);
+                let state = self.cluster.own_node_snapshot();
                 let is_unauthenticated = !matches!(request, LocalRequest::Configure(_))
-                    && !self.cluster.own_node_snapshot().requires_authentication();
+                    && !state.requires_authentication();
                 let author =
                     if is_unauthenticated { Some(Author::Unauthenticated) } else { author };
+                // The leader judges every token, because this agent may be cut off without knowing it
+                // yet. A cluster without ACLs is spared that round trip while it has a leader.
                 let is_unconfirmed = author.is_some()
-                    && (self.cluster.cluster_status().leader.is_none() || !self.sync.compared);
+                    && (state.acl().enabled()
+                        || self.cluster.cluster_status().leader.is_none()
+                        || !self.sync.compared);
                 self.queue.push_back(Pending {
                     request,
                     answer: Some(answer),

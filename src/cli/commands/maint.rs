@@ -130,7 +130,7 @@ fn on_other_node(id: &str, node: &str) -> CliError {
 async fn switch(api: &Client, node: &str, args: &Args) -> Result {
     let switched = api.set_maintenance(args.service.as_deref(), args.enable, &args.reason).await;
     let error = match switched {
-        Ok(delivery) if is_delivered(api, delivery).await => return Ok(()),
+        Ok(delivery) if is_delivered(api, delivery).await? => return Ok(()),
         Ok(_) if args.enable => return Err(CliError::pending("the maintenance")),
         Ok(_) => return Err(CliError::pending("the end of the maintenance")),
         Err(error) => error,

@@ -70,7 +70,7 @@ pub(super) async fn run(args: &Args) -> Result {
         };
         // One wait in vain is enough, however many definitions follow.
         let has_waited = !pending.is_empty() && delivery == Delivery::Pending;
-        if has_waited || !is_delivered(&api, delivery).await {
+        if has_waited || !is_delivered(&api, delivery).await? {
             pending.push(printable(id));
         } else if !args.common.output.json {
             output::print(&success_message(&api, definition, &existing).await)?;

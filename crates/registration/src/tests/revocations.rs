@@ -143,6 +143,32 @@ async fn a_request_that_is_in_flight_when_the_connection_returns_is_denied() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_leader_judges_a_token_although_the_agent_has_noticed_no_outage() {
+    let harness = Harness::enter(secured().await, vec![]).await;
+    client(&harness, OTHER).register(service("first"), vec![], false).await.unwrap();
+    change(&harness.cluster, AclCommand::TokenDelete(APP));
+    let result = client(&harness, APP).register(service("new"), vec![], false).await;
+    assert!(result.is_err() && !harness.has("new"), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_token_takes_an_id_from_another_service_during_an_outage() {
+    let harness = Harness::enter(secured().await, vec![]).await;
+    let db = ServiceDef { name: "db".into(), ..service("taken") };
+    harness.registration.register(db, vec![ttl(600)], false).await.unwrap();
+    harness.cluster.cut(true);
+    let _outage = harness.cluster.hold().await;
+    let app = client(&harness, APP);
+    assert!(app.register(service("taken"), vec![], false).await.is_err());
+    app.register(service("own"), vec![], false).await.unwrap();
+    assert!(app.register_check(check_of("own", "service:taken")).await.is_err());
+    for id in ["own", "successor"] {
+        app.register(service(id), vec![check_of(id, "fixed-id")], false).await.unwrap();
+    }
+    harness.registration.register(service("taken"), vec![], false).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_with_the_default_token_stays_if_that_or_its_successor_is_valid() {
     for (is_deleted, successor, is_kept) in
         [(true, secret(OTHER), true), (false, String::new(), true), (true, secret(APP), false)]

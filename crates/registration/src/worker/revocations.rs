@@ -49,8 +49,7 @@ pub(super) async fn find_withdrawn(
 }
 
 impl Worker {
-    /// Returns the permissions that the leader must confirm before a command is sent. A request that
-    /// has arrived during an outage needs that too if it is not pending yet when the connection returns.
+    /// Returns the permissions that the leader must confirm before a command is sent.
     pub(super) fn unconfirmed(&self, update: &CatalogUpdate) -> Vec<Permission> {
         if update.has_pending_rows {
             return self.local.pending.permissions_in_flight().cloned().collect();
