@@ -76,16 +76,20 @@ pub(super) async fn acquire(
     slots: &Slots,
     waiting: impl Fn(usize),
 ) -> Result<Option<Slot>, SlotError> {
+    let prefix = Key::from([slots.lock.as_bytes(), b"/"].concat());
+    // An edge with a view receives the keys of the queue for as long as it has this subscription.
+    let mut queue = cluster.watch([Topic::Prefix(prefix.clone())]);
     let mut lost_since = None;
     loop {
-        // A starting edge cannot see the queue yet. It would reach the front, and hold up all others.
-        if cluster.awaits_keys() && cluster.cluster_status().leader.is_some() {
-            sleep(RETRY).await;
+        // An agent that cannot see the queue would reach its front unawares, and hold up all others.
+        let held = cluster.snapshot().holds_range(&KeyRange::prefix(&prefix));
+        if matches!(held, Err(NotHeld::Pending(_))) && cluster.cluster_status().leader.is_some() {
+            let _ = timeout(RETRY, queue.changed()).await;
             continue;
         }
         let slot = Slot::new(cluster, slots);
         let error = match slot.enter(slots).await {
-            Ok(()) => match slot.reach_front(slots, &waiting).await {
+            Ok(()) => match slot.reach_front(slots, &prefix, &waiting).await {
                 Ok(()) => return Ok(Some(slot)),
                 Err(error) => {
                     // An agent that cannot hold the queue would otherwise never reload.
@@ -169,19 +173,23 @@ impl Slot {
         check_outcome(self.cluster.propose_for(&requester, command).await?)
     }
 
-    async fn reach_front(&self, slots: &Slots, waiting: &impl Fn(usize)) -> Result<(), SlotError> {
-        let prefix = Key::from([slots.lock.as_bytes(), b"/"].concat());
+    async fn reach_front(
+        &self,
+        slots: &Slots,
+        prefix: &Key,
+        waiting: &impl Fn(usize),
+    ) -> Result<(), SlotError> {
         let mut renewal = Instant::now() + RENEWAL;
         loop {
             let mut watch = self.cluster.watch([Topic::Prefix(prefix.clone())]);
             let state = self.cluster.snapshot();
-            if self.sees_queue(&prefix, &state)? {
-                let mut ahead = self.ahead(slots, &prefix, &state)?;
+            if self.sees_queue(prefix, &state)? {
+                let mut ahead = self.ahead(slots, prefix, &state)?;
                 // With policies, the places ahead come together with this one, and need no check.
                 if ahead < slots.count && state.holds_all_keys() {
                     // This agent's state may be stale.
                     let state = self.cluster.read(Consistency::Linearizable).await?;
-                    ahead = self.ahead(slots, &prefix, &state)?;
+                    ahead = self.ahead(slots, prefix, &state)?;
                 }
                 if ahead < slots.count {
                     return Ok(());
