@@ -43,8 +43,7 @@ fn placement(call: Call) -> Option<Lifetime> {
         C::LeaseGrant | C::LeaseRevoke | C::LeaseTimeToLive | C::LeaseLeases => {
             Some(Lifetime::Short)
         }
-        // A stream, but leases must survive any number of watches.
-        C::LeaseKeepAlive => Some(Lifetime::Short),
+        C::LeaseKeepAlive => Some(Lifetime::Renewal),
         C::Unlock | C::Proclaim | C::Leader | C::Resign => Some(Lifetime::Short),
         C::Watch | C::Lock | C::Campaign | C::Observe => Some(Lifetime::Long),
         C::MemberAdd | C::MemberRemove | C::MemberUpdate | C::MemberList | C::MemberPromote => None,

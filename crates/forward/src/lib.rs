@@ -71,11 +71,13 @@ impl ForwardError {
 }
 
 /// How long a request stays open. Each kind has its own connection, so that any number of watches
-/// and blocking queries leaves room for reads, writes and lease renewals.
+/// and blocking queries leaves room for reads and writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
     Short,
     Long,
+    /// The renewal of a lease or session. On a slow link, it must not wait behind a large response.
+    Renewal,
 }
 
 /// The extension of a response whose server is stopping. Later requests go to another one.
@@ -91,14 +93,16 @@ pub struct Forwarder {
     cluster: Cluster,
     short: Arc<Tunnel>,
     long: Arc<Tunnel>,
+    renewals: Arc<Tunnel>,
 }
 
 impl Forwarder {
     pub fn new(cluster: &Cluster, context: &TaskContext) -> Forwarder {
         let delayed = context.delayed_by(LAST_REQUESTS);
-        let short = Arc::new(Tunnel::new(cluster.clone(), delayed, Lifetime::Short));
+        let short = Arc::new(Tunnel::new(cluster.clone(), delayed.clone(), Lifetime::Short));
+        let renewals = Arc::new(Tunnel::new(cluster.clone(), delayed, Lifetime::Renewal));
         let long = Arc::new(Tunnel::new(cluster.clone(), context.clone(), Lifetime::Long));
-        Forwarder { cluster: cluster.clone(), short, long }
+        Forwarder { cluster: cluster.clone(), short, long, renewals }
     }
 
     /// Returns whether only a server can answer a request about `subject`. An edge that has just
@@ -189,6 +193,7 @@ impl Forwarder {
             let tunnel = match lifetime {
                 Lifetime::Short => &self.short,
                 Lifetime::Long => &self.long,
+                Lifetime::Renewal => &self.renewals,
             };
             let deadline = Instant::now() + server_timeout;
             let mut response = tunnel.send(|| to_http2(request()), deadline).await?;

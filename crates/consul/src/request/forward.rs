@@ -31,6 +31,7 @@ pub struct ForwardedRequest {
     /// The end of a blocking query's wait, or of a stream.
     deadline: Option<Instant>,
     is_stream: bool,
+    is_renewal: bool,
     /// The largest body that this agent would read for a request of its own.
     max_buffered: usize,
 }
@@ -61,6 +62,7 @@ impl ForwardedRequest {
             near: is_near_agent(&near(call)).then(|| call.frontend.cluster.name().to_string()),
             deadline,
             is_stream,
+            is_renewal: call.route.endpoint == Endpoint::SessionRenew,
             max_buffered: call.frontend.config.max_body(),
         }
     }
@@ -79,7 +81,8 @@ impl ForwardedRequest {
 
     /// Sends the request to a server, where it runs at most once.
     pub async fn write(&self, body: ForwardedBody) -> Result<Response<Body>, ForwardError> {
-        Ok(self.finish(self.forwarder.send(|| body.attach(self.build()), Lifetime::Short).await?))
+        let lifetime = if self.is_renewal { Lifetime::Renewal } else { Lifetime::Short };
+        Ok(self.finish(self.forwarder.send(|| body.attach(self.build()), lifetime).await?))
     }
 
     pub fn lifetime(&self) -> Lifetime {
