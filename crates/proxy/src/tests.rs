@@ -97,6 +97,18 @@ async fn skip_ticks(count: u32) {
     }
 }
 
+fn node_def(name: &str) -> NodeDef {
+    NodeDef {
+        name: name.into(),
+        agent: None,
+        uuid: Box::default(),
+        address: "127.0.0.1".into(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
+        presence_ttl: Duration::from_secs(10),
+    }
+}
+
 /// Waits for the next event of a connection, and returns whether it is a reset.
 async fn is_reset(stream: &mut TcpStream) -> bool {
     let read = soon(stream.read_u8()).await;
@@ -155,18 +167,9 @@ impl Harness {
         let mut check = CheckDef::new(&format!("check-{id}"), "alive", CheckKind::Static);
         check.service_id = Some(id.into());
         let node = Folded::new("here");
-        let node_def = NodeDef {
-            name: "here".into(),
-            agent: None,
-            uuid: Box::default(),
-            address: "127.0.0.1".into(),
-            tagged_addresses: Default::default(),
-            meta: Default::default(),
-            presence_ttl: Duration::from_secs(10),
-        };
         let (status, output) = (Health::Passing, String::new());
         self.change(vec![
-            CatalogOp::PutNode(node_def),
+            CatalogOp::PutNode(node_def("here")),
             CatalogOp::PutInstance { node: node.clone(), def, source: Source::Api },
             CatalogOp::PutCheck { node, def: check, status, output, source: Source::Api },
         ])

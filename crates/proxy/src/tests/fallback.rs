@@ -53,6 +53,36 @@ async fn targets_are_used_in_order_and_traffic_returns() {
 }
 
 #[tokio::test]
+async fn calls_stay_in_the_zone_as_soon_as_the_agents_node_is_registered() {
+    let mut config = UpstreamConfig { balance: Policy::RoundRobin, ..http_config() };
+    // The pruning of idle connections also reads the catalog again.
+    config.timeouts.pool_idle = Duration::from_hours(1);
+    let harness = Harness::of(config).await;
+    let put_node = |name: &str, zone| {
+        let mut def = node_def(name);
+        remora_model::Locality { region: "region", zone }.put(&mut def.meta);
+        CatalogOp::PutNode(def)
+    };
+    let apps = [App::http("near").await, App::http("far").await];
+    for app in &apps {
+        let def = ServiceDef { port: app.addr.port().into(), ..ServiceDef::new(app.name, "api") };
+        let node = Folded::new(app.name);
+        let instance = CatalogOp::PutInstance { node, def, source: Source::Catalog };
+        harness.change(vec![put_node(app.name, app.name), instance]).await;
+    }
+    harness.wait_for_instances(2).await;
+    harness.change(vec![put_node("here", "near")]).await;
+    eventually("no call leaves the zone", async || {
+        let before = apps[1].requests();
+        for _ in 0..100 {
+            harness.get("/").await;
+        }
+        apps[1].requests() == before
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn no_request_fails_while_all_earlier_instances_are_dead_but_pass_their_checks() {
     let harness = Harness::of(with_fallback(http_config())).await;
     let _second = add(&harness, "second").await;

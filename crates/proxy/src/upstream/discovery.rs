@@ -57,11 +57,14 @@ impl EndpointWatch {
     /// Creates the watch. The endpoint set is up to date when this returns.
     pub(crate) fn new(upstream: Arc<Upstream>, starter: UpstreamStarter) -> EndpointWatch {
         let targets = upstream.config.targets();
-        let watch = starter.cluster.watch(targets.iter().flat_map(|target| {
+        let services = targets.iter().flat_map(|target| {
             // The datacenter may turn out to be the agent's own.
             let local = Topic::Service(Folded::new(&target.service));
             local.clone().in_datacenter(target.datacenter.as_deref()).into_iter().chain([local])
-        }));
+        });
+        // Distances are measured from the locality of this node, which is registered after the start.
+        let own_node = Topic::NodeCatalog(starter.cluster.name().folded());
+        let watch = starter.cluster.watch(services.chain([own_node]));
         let mut endpoint_watch = EndpointWatch {
             upstream,
             starter,
