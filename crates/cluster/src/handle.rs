@@ -234,12 +234,8 @@ impl Cluster {
     pub async fn synced(&self) -> Result<Arc<State>, ReadError> {
         match (self.read(Consistency::Local).await, self.backend_slot.backend()) {
             (Err(ReadError::NotSynced), Some(backend)) => {
-                let has_state = match backend.edge() {
-                    Some(edge) => edge.until_has_state().boxed(),
-                    None => backend.until_synced(),
-                };
                 // The next read tells whether it was in time.
-                let _ = timeout(limits::LEADER_TIMEOUT, has_state).await;
+                let _ = timeout(limits::LEADER_TIMEOUT, backend.until_has_state()).await;
                 self.read(Consistency::Local).await
             }
             (known, _) => known,
@@ -264,11 +260,7 @@ impl Cluster {
 
     /// Like `is_synced`, but the keys of a starting edge may still be missing.
     fn has_state(&self) -> bool {
-        let has_state = self.backend_slot.with_backend(|backend| match backend.edge() {
-            Some(edge) => edge.has_state() && edge.outdated().is_none(),
-            None => backend.is_synced(),
-        });
-        has_state.unwrap_or(false)
+        self.backend_slot.with_backend(|backend| backend.has_state()).unwrap_or(false)
     }
 
     fn is_synced(&self) -> bool {

@@ -31,6 +31,15 @@ pub trait Operations: Send + Sync {
     /// Returns once this agent has a state to answer from, or never will have.
     fn until_synced(&self) -> BoxFuture<'_, ()>;
 
+    /// Like `is_synced`, but the keys of a starting edge may still be missing.
+    fn has_state(&self) -> bool {
+        self.is_synced()
+    }
+
+    fn until_has_state(&self) -> BoxFuture<'_, ()> {
+        self.until_synced()
+    }
+
     fn header_info(&self) -> HeaderInfo;
 
     fn cluster_status(&self) -> ClusterStatus;
@@ -154,6 +163,14 @@ impl Operations for Edge {
 
     fn until_synced(&self) -> BoxFuture<'_, ()> {
         Edge::until_synced(self).boxed()
+    }
+
+    fn has_state(&self) -> bool {
+        Edge::has_state(self) && self.outdated().is_none()
+    }
+
+    fn until_has_state(&self) -> BoxFuture<'_, ()> {
+        Edge::until_has_state(self).boxed()
     }
 
     fn header_info(&self) -> HeaderInfo {
