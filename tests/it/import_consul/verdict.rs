@@ -179,8 +179,19 @@ fn an_import_without_its_record_revives_nothing_unless_asked() {
         import(&setup, &[&["--force", "--state", state.to_str().unwrap()], flags].concat())
     };
     put(consul, &narrowed, json!({ "Name": "narrowed", "Rules": reads("aa") }));
-    put(consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "narrowed" }] }));
+    let token = put(consul, "/v1/acl/token", json!({ "Policies": [{ "Name": "narrowed" }] }));
+    let query = json!({ "Name": "q", "Service": { "Service": "web" } });
+    assert_eq!(consul.post("/v1/query", query.to_string()).unwrap().status, 200);
     elsewhere("first", &[]).expect("a narrowing and a new token need no record");
+
+    // A record of only keys and queries is none of the ACLs.
+    assert_eq!(remora.delete(&path_of(&token)).unwrap().status, 200);
+    for state in ["without-acls", "second"] {
+        elsewhere(state, &["--no-acls"]).unwrap();
+    }
+    assert_has(&elsewhere("without-acls", &[]).unwrap_err(), &["revoked"]);
+    assert_ne!(remora.get(&path_of(&token)).unwrap().status, 200);
+    assert_eq!(consul.delete(&path_of(&token)).unwrap().status, 200);
 
     assert_eq!(remora.delete(&deleted).unwrap().status, 200);
     put(remora, &narrowed, json!({ "Name": "narrowed", "Rules": reads("aaa") }));
@@ -195,7 +206,7 @@ fn an_import_without_its_record_revives_nothing_unless_asked() {
 
 #[test]
 #[ignore = "needs Consul"]
-fn a_query_gets_consuls_token_again_only_if_consul_changes_it() {
+fn a_query_gets_consuls_token_again_only_if_consul_alone_changes_it() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
     let Setup { consul, remora, .. } = &setup;
@@ -211,10 +222,18 @@ fn a_query_gets_consuls_token_again_only_if_consul_changes_it() {
     let mut rotated = query;
     rotated["Token"] = create_token(&setup, json!({})).into();
     assert_eq!(consul.put(&path, rotated.to_string()).unwrap().status, 200);
-    for flags in [&[][..], &["--force"]] {
-        import(&setup, flags).unwrap();
-    }
+    assert_has(&import(&setup, &[]).unwrap_err(), &["prepared query q", "--force"]);
+    import(&setup, &["--force"]).unwrap();
     assert!(modified() > imported);
+
+    rotated["Token"] = create_token(&setup, json!({})).into();
+    assert_eq!(remora.put(&path, rotated.to_string()).unwrap().status, 200);
+    let narrowed = modified();
+    import(&setup, &["--force"]).unwrap();
+    rotated["DNS"] = json!({ "TTL": "5s" });
+    assert_eq!(consul.put(&path, rotated.to_string()).unwrap().status, 200);
+    assert_has(&import(&setup, &["--force"]).unwrap_err(), &["could undo a revocation"]);
+    assert_eq!(modified(), narrowed);
 }
 
 #[test]

@@ -110,8 +110,8 @@ impl Origins {
         state_file::save(&self.path, self)
     }
 
-    pub(super) fn has_items(&self) -> bool {
-        !self.items.is_empty()
+    pub(super) fn has_kind(&self, kind: Kind) -> bool {
+        self.items.iter().any(|name| name.starts_with(kind.words().0))
     }
 
     pub(super) fn has(&self, item: &Item) -> bool {
@@ -121,6 +121,11 @@ impl Origins {
     /// Returns whether Consul's item is as it was last copied.
     pub(super) fn is_current(&self, item: &Item) -> bool {
         self.versions.get(&name(item)) == Some(&version(item))
+    }
+
+    /// Returns whether Consul's item was copied, and has changed since.
+    pub(super) fn has_changed(&self, item: &Item) -> bool {
+        self.versions.contains_key(&name(item)) && !self.is_current(item)
     }
 
     /// Returns whether Consul's item grants rights, and its copy was deleted in Remora. One that a
@@ -143,13 +148,9 @@ impl Origins {
     pub(super) fn is_edited(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         let pair = in_remora.find(item).zip(self.counterparts.get(&name(item)));
         let Some((old, copy)) = pair else { return false };
-        // The write of a query returns no index, so an import's own would pass for an edit. Only the
-        // removal of its token shows, and a difference to a query that Consul has not changed.
-        if item.kind == Kind::Query {
-            let has_lost_token = !old.lends_token() && !self.is_current(old);
-            return item.lends_token() && (has_lost_token || self.is_current(item));
-        }
-        old.modified > copy.modified
+        // The index of a query is unknown if the import was interrupted right after its write.
+        let is_known = item.kind != Kind::Query || copy.modified != 0;
+        item.grants_rights() && is_known && old.modified > copy.modified
     }
 
     /// Returns whether Remora's copy still is what was last copied, but for its description.
@@ -189,14 +190,6 @@ impl Origins {
     pub(super) fn set_current(&mut self, item: &Item) {
         self.pending.remove(&name(item));
         self.versions.insert(name(item), version(item));
-    }
-
-    /// Records an item that looks the same on both sides. The tokens of queries cannot be compared, so a
-    /// change that Consul has made to one stays due.
-    pub(super) fn set_equal(&mut self, item: &Item) {
-        if !item.lends_token() || !self.versions.contains_key(&name(item)) {
-            self.set_current(item);
-        }
     }
 
     /// Makes the next round compare the item with Remora's.

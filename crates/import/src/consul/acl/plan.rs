@@ -39,10 +39,6 @@ impl Mode<'_> {
         matches!(self, Mode::Follow)
     }
 
-    fn forces(self) -> bool {
-        matches!(self, Mode::Follow | Mode::Import(Options { force: true, .. }))
-    }
-
     fn prunes(self) -> bool {
         matches!(self, Mode::Follow | Mode::Import(Options { prune: true, .. }))
     }
@@ -101,7 +97,9 @@ pub(in crate::consul) async fn plan(
 
     let unrecorded = selection.copied.iter().filter(|item| !origins.has(item));
     let has_gaps = extra::shows_earlier_import(&items, unrecorded);
-    let is_record_lost = has_gaps && !origins.has_items();
+    // An import with `--no-acls` records only queries, which says nothing about the ACLs.
+    let is_recorded = origins.has_kind(if has_tokens { Kind::Token } else { Kind::Query });
+    let is_record_lost = has_gaps && !is_recorded;
     // A follower must not stop for a token that an operator has copied by hand.
     if is_record_lost || has_gaps && !mode.follows() {
         planner.check_unrecorded(origins)?;
@@ -120,7 +118,7 @@ pub(in crate::consul) async fn plan(
     if origins.enter_history(history) {
         planner.review_after_restore(origins);
     }
-    if !origins.has_items() && !is_record_lost {
+    if has_tokens && !is_recorded && !has_gaps {
         origins.start = index;
     }
     planner.report_revoked(origins, report);
@@ -164,10 +162,11 @@ impl Planner<'_> {
 
     fn action(&self, item: &Item, origins: &Origins) -> Action {
         match self.present.action(item) {
-            // Remora shows no token of a query, so only the record tells that Consul's has changed. Any
-            // other write could replace a token that was narrowed in Remora.
+            // Remora shows no token of a query, so only the record tells which side has changed it.
             Action::Keep(id)
-                if self.mode.forces() && item.lends_token() && !origins.is_current(item) =>
+                if item.lends_token()
+                    && origins.has_changed(item)
+                    && !origins.is_edited(item, &self.present) =>
             {
                 Action::Update(id)
             }
@@ -316,7 +315,10 @@ impl Planner<'_> {
     ) -> (Vec<(Item, Action)>, Vec<Kind>) {
         let (mut writes, mut unchanged) = (Vec::new(), Vec::new());
         for item in &self.selection.copied {
-            if let Some(old) = self.present.find(item).filter(|_| self.is_equal(item)) {
+            if let Some(old) = self.present.find(item).filter(|_| self.is_equal(item))
+                // An edited query looks equal, although it may have another token.
+                && !(item.lends_token() && origins.is_edited(item, &self.present))
+            {
                 origins.set_counterpart(item, &old.id, old.modified);
             }
             // Also with `--force`, which is the remedy for every other difference.
@@ -329,7 +331,13 @@ impl Planner<'_> {
             let action = self.action(item, origins);
             match &action {
                 Action::Keep(_) => {
-                    origins.set_equal(item);
+                    if item.lends_token() && origins.has_changed(item) {
+                        self.note(&format!(
+                            "{} keeps its token: both sides have changed it",
+                            item.label()
+                        ));
+                    }
+                    origins.set_current(item);
                     unchanged.push(item.kind);
                     continue;
                 }

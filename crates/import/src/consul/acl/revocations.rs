@@ -236,16 +236,23 @@ mod tests {
     }
 
     #[test]
-    fn a_query_does_not_get_its_removed_token_back() {
-        let query =
-            |token: &str| Item::new(Kind::Query, json!({ "ID": "1", "Name": "q", "Token": token }));
-        let origins = imported(&[query("secret")]);
-        assert_eq!(verdict(&query("secret"), &[query("")], &origins), Some(EDITED));
-        assert_eq!(verdict(&query(""), &[query("secret")], &origins), None);
-        let mut renamed = query("<hidden>");
-        renamed.body.insert("Name".to_owned(), "other".into());
-        assert_eq!(verdict(&query("secret"), &[renamed], &origins), Some(EDITED));
-        assert_eq!(verdict(&query("first"), &[query("")], &imported(&[query("")])), None);
+    fn a_query_that_was_edited_does_not_get_consuls_token_back() {
+        let query = |name: &str, token: &str| {
+            let fields = json!({ "ID": "1", "Name": name, "Token": token, "ModifyIndex": 1 });
+            Item::new(Kind::Query, fields)
+        };
+        let origins = imported(&[query("q", "secret")]);
+        for (source, own, expected) in [
+            (query("q", "secret"), edited(query("q", "")), Some(EDITED)),
+            (query("q", "secret"), edited(query("renamed", "narrow")), Some(EDITED)),
+            (query("renamed", "secret"), edited(query("q", "narrow")), Some(EDITED)),
+            (query("renamed", "secret"), query("q", "secret"), None),
+            (query("q", ""), edited(query("q", "narrow")), None),
+        ] {
+            assert_eq!(verdict(&source, &[own], &origins), expected, "{:?}", source.body);
+        }
+        let without_token = [query("q", "")];
+        assert_eq!(verdict(&query("q", "first"), &without_token, &imported(&without_token)), None);
     }
 
     #[test]

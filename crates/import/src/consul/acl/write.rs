@@ -7,7 +7,7 @@ use remora_admin_api::{AclRequest, DefaultPolicyParam};
 use remora_client::{Error, Reason};
 use remora_text::printable;
 
-use super::super::items::{Action, Item, Kind, modify_index};
+use super::super::items::{Action, Item, Kind, Present, modify_index};
 use super::super::origins::Origins;
 use super::super::target::Target;
 use super::plan::Plan;
@@ -56,12 +56,37 @@ pub(in crate::consul) async fn apply(
             rejections.insert((kind, item.id.clone()), rejection.to_string());
         }
     }
+    record_query_indexes(target, plan, &rejections, origins).await?;
     // Last, because a policy may deny something to a token that was not yet updated.
     for kind in [Kind::Query, Kind::Rule, Kind::Role, Kind::Policy] {
         prune(target, plan, kind).await?;
     }
     origins.save()?;
     Ok(rejections)
+}
+
+/// The write of a query returns no index, without which a later edit in Remora would not show.
+async fn record_query_indexes(
+    target: &Target<'_>,
+    plan: &Plan,
+    rejections: &Rejections,
+    origins: &mut Origins,
+) -> Result<()> {
+    let written = plan.writes.iter().map(|(item, _)| item).filter(|item| {
+        item.kind == Kind::Query && !rejections.contains_key(&(item.kind, item.id.clone()))
+    });
+    let written: Vec<&Item> = written.collect();
+    if written.is_empty() {
+        return Ok(());
+    }
+    let queries = Side::Remora(target).read(&[Kind::Query]).await?;
+    let present = Present::new(&queries);
+    for item in written {
+        if let Some(copy) = present.find(item) {
+            origins.set_counterpart(item, &copy.id, copy.modified);
+        }
+    }
+    Ok(())
 }
 
 /// Records that the importer itself has deleted an auth method with its rules, which is no revocation.
