@@ -137,7 +137,7 @@ fn an_edge_answers_from_memory_through_an_outage_until_max_stale() {
         &render,
     ] {
         let output = run_ok(&edge, &format!("{command} 2>&1"));
-        assert!(output.contains("may be stale: no contact with dc2"), "{command}: {output}");
+        assert!(output.contains("may be stale: no update from dc2"), "{command}: {output}");
     }
     reload(":8500', ", ":8500', max_stale: 1s");
     wait_until("the expiry", || dig_in_full(&edge, "web.service.dc2.consul").contains("SERVFAIL"));

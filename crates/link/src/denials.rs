@@ -104,8 +104,7 @@ impl Denials {
     /// Records which of the rights in `missing` the token lacks. `age` is that of the stored
     /// catalog, which an outage has kept. It counts toward `max_stale`.
     ///
-    /// Returns whether a denial has ended. The catalog may then be older than the grant, because
-    /// Consul filters the response of a blocking query by the rights that its token had at the start.
+    /// Returns whether a denial has ended whose service is still missing.
     pub fn record(
         &mut self,
         missing: Missing,
@@ -126,6 +125,13 @@ impl Denials {
         let has_ended = before.keys().any(|name| missing.contains_key(name));
         self.answered = Some((missing, now));
         has_ended
+    }
+
+    /// Returns whether the catalog would remove the last instances of a service that is not denied.
+    pub fn empties_service(&self, missing: &Missing, stored: &State) -> bool {
+        missing
+            .keys()
+            .any(|name| !self.denied.contains_key(name) && stored.has_service(name.as_str()))
     }
 
     /// Adds the denials to the catalog, with the stored instances that stay. Returns false if it

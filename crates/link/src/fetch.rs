@@ -123,6 +123,7 @@ impl Reader<'_> {
         loop {
             let limit = wait + if cursor.is_some() { SHORT_WAIT } else { BUILD_TIMEOUT };
             let target = target(config, index, cursor, wait);
+            let has_waited = index != 0 && cursor.is_none();
             let (response, turn) = self.receive(server, &target, limit, transfer).await?;
             if response.head.status == StatusCode::GONE && cursor.take().is_some() {
                 losses.record(Instant::now());
@@ -146,7 +147,8 @@ impl Reader<'_> {
                 let text = "the response has only changes, but none were requested";
                 return Err(error(Invalid, text));
             }
-            if !self.add_denials(server, origin.is_some(), denials, &mut catalog).await {
+            if !self.add_denials(server, origin.is_some(), has_waited, denials, &mut catalog).await
+            {
                 (index, cursor) = (0, None);
                 continue;
             }
@@ -212,15 +214,20 @@ impl Reader<'_> {
 
     /// Finds out which services are missing because the token may not read them. Returns
     /// false if the whole catalog must be read again.
+    ///
+    /// `has_waited`: it is the response of a blocking query without a cursor. Consul filters that by the
+    /// rights at its start, so a service that the token may read by now can still be missing.
     async fn add_denials(
         &self,
         server: &dyn RemoteServer,
         is_remora: bool,
+        has_waited: bool,
         denials: &mut Denials,
         catalog: &mut Catalog,
     ) -> bool {
         let (config, stored) = (&self.link.config, (self.stored)());
         let missing = denials.find_missing(config, &stored, catalog);
+        let mut may_be_outdated = false;
         if !denials.is_answered(&missing, Instant::now()) {
             let items = missing.values().flatten().cloned();
             let (lookups, names): (BTreeSet<_>, BTreeSet<_>) =
@@ -233,9 +240,10 @@ impl Reader<'_> {
                 lacking.extend(answer.unwrap_or_else(|_| &denials.lacking(&missing) & &items));
             }
             let age = self.observed.borrow().outage().map_or(Duration::ZERO, |outage| outage.age());
-            if denials.record(missing, &lacking, age, Instant::now()) {
-                return false;
-            }
+            may_be_outdated = denials.record(missing.clone(), &lacking, age, Instant::now());
+        }
+        if has_waited && (may_be_outdated || denials.empties_service(&missing, &stored)) {
+            return false;
         }
         denials.apply(catalog, &stored, config, Instant::now())
     }

@@ -107,7 +107,7 @@ pub(in crate::cli) fn note_age<T>(api: &Client, listing: Listing<T>) -> Listing<
 }
 
 pub(in crate::cli) fn staleness(datacenter: &str, age: Duration) -> String {
-    format!("this may be stale: no contact with {datacenter} for {} s", age.as_secs())
+    format!("this may be stale: no update from {datacenter} for at least {} s", age.as_secs())
 }
 
 /// Returns the visibility of a service's instances. Fails if there are none, and ACLs may be the cause.

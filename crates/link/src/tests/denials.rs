@@ -15,6 +15,8 @@ struct Replica {
     config: LinkConfig,
     denials: Denials,
     state: State,
+    /// The next response is that of a blocking query.
+    has_waited: bool,
     /// The duration of the outage before the next response.
     age: Duration,
     now: Instant,
@@ -46,6 +48,7 @@ impl Replica {
             config,
             denials: Denials::default(),
             state,
+            has_waited: false,
             age: Duration::ZERO,
             now: Instant::now(),
         }
@@ -69,7 +72,8 @@ impl Replica {
         let stored = self.state.link_catalog("dc2");
         let missing = self.denials.find_missing(&self.config, &stored, &remote);
         let lacking = lacking.iter().cloned().collect();
-        if self.denials.record(missing, &lacking, self.age, self.now)
+        let has_ended = self.denials.record(missing.clone(), &lacking, self.age, self.now);
+        if self.has_waited && (has_ended || self.denials.empties_service(&missing, &stored))
             || !self.denials.apply(&mut remote, &stored, &self.config, self.now)
         {
             return None;
@@ -165,15 +169,23 @@ fn kept_instances_go_once_the_service_is_readable_and_empty() {
 
 #[test]
 fn a_catalog_that_may_be_older_than_a_grant_is_read_again() {
-    let (mut replica, web) = (Replica::with_both_services(), whole(&[instance("web", 1)]));
-    replica.receive(&web, &denied_service("db")).unwrap();
-    assert!(replica.receive(&web, &[]).is_none());
-    assert_eq!(replica.instances("db"), [(1, Health::Critical)]);
-
-    let (mut replica, both) = (Replica::with_both_services(), ["web", "db"]);
-    replica.receive(&web, &denied_service("db")).unwrap();
-    let shown = replica.receive(&whole(&both.map(|name| instance(name, 2))), &[]);
-    assert!(shown.unwrap().denial.is_none(), "a catalog with the service is used at once");
+    let (web, both) =
+        (whole(&[instance("web", 1)]), whole(&[instance("web", 2), instance("db", 2)]));
+    // The link has seen the denial, or the denial has begun and ended during one query.
+    for was_seen in [true, false] {
+        for (response, is_used) in [(&web, false), (&both, true)] {
+            let mut replica = Replica { has_waited: true, ..Replica::with_both_services() };
+            if was_seen {
+                replica.receive(&web, &denied_service("db")).unwrap();
+            }
+            assert_eq!(replica.receive(response, &[]).is_some(), is_used, "{was_seen}");
+            assert_eq!(replica.instances("db").len(), 1);
+        }
+    }
+    let mut replica = Replica { has_waited: true, ..Replica::new() };
+    replica.receive(&web, &denied_service("DB")).unwrap();
+    assert!(replica.receive(&web, &[]).is_none(), "it has no instance that could stay");
+    assert!(replica.receive(&web, &[]).is_some(), "it is known to be empty");
 }
 
 #[test]
