@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use remora_access::Caller;
 use remora_cluster::WritePermission;
 use remora_model::CheckKind;
+use remora_state::State;
 
 use super::local_state::LocalState;
 use super::plan::LocalRequest;
@@ -41,6 +42,7 @@ impl Permission {
         author: &Author,
         request: &LocalRequest,
         local: &LocalState,
+        state: &State,
     ) -> Option<Permission> {
         let (caller, is_of_default_token) = match author {
             Author::Unauthenticated => return Some(Permission::UNAUTHENTICATED),
@@ -50,7 +52,7 @@ impl Permission {
             Author::Caller(caller) => (caller.clone(), false),
             Author::DefaultToken(caller) => (caller.clone(), true),
         };
-        let granted = match service_of(request, local) {
+        let granted = match service_of(request, local, state) {
             Some(service) => WritePermission::Service(caller, service),
             None => WritePermission::Node(caller, local.node.name.clone()),
         };
@@ -82,13 +84,21 @@ fn takes_out_of_service(request: &LocalRequest) -> bool {
     }
 }
 
-/// Returns the service that a request changes, or `None` if it concerns the node.
-fn service_of(request: &LocalRequest, local: &LocalState) -> Option<Arc<str>> {
-    let instance = match request {
+/// Returns the service that a request changes, or `None` if it concerns the node. A row that was
+/// registered through the catalog is only in `state`.
+fn service_of(request: &LocalRequest, local: &LocalState, state: &State) -> Option<Arc<str>> {
+    let check = match request {
         LocalRequest::Register { def, .. } => return Some(def.name.clone()),
-        LocalRequest::RegisterCheck(def) => def.service_id.as_ref()?,
-        LocalRequest::DeregisterCheck(id) => local.check(id)?.def.service_id.as_ref()?,
+        LocalRequest::RegisterCheck(def) => def,
+        LocalRequest::DeregisterCheck(id) => match local.check(id) {
+            Some(check) => &check.def,
+            None => &*state.check(&local.folded, id)?.def,
+        },
         _ => return None,
     };
-    Some(local.service(instance)?.def.name.clone())
+    let instance = check.service_id.as_ref()?;
+    match local.service(instance) {
+        Some(service) => Some(service.def.name.clone()),
+        None => Some(state.instance(&local.folded, instance)?.def.name.clone()),
+    }
 }

@@ -31,8 +31,8 @@ impl Pending {
     }
 
     /// Returns the permission on which the request relies. `local` must not include it yet.
-    pub(super) fn permission(&self, local: &LocalState) -> Option<Permission> {
-        Permission::of(self.author.as_ref()?, &self.request, local)
+    pub(super) fn permission(&self, local: &LocalState, state: &State) -> Option<Permission> {
+        Permission::of(self.author.as_ref()?, &self.request, local, state)
     }
 
     /// Returns whether the agent may keep the request and answer it before the catalog has it. The

@@ -6,8 +6,8 @@ use remora_access::{
     AclCommand, AclTokenPut, Caller, DefaultPolicy, Denied, Links, PolicyPut, SecretId,
 };
 use remora_cluster::{Cluster, OwnToken};
-use remora_model::{AclId, CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef};
-use remora_state::{Command, CommandRejected, Outcome};
+use remora_model::{AclId, CheckDef, CheckKind, Folded, Health, NodeName, ServiceDef, Source};
+use remora_state::{CatalogOp, Command, CommandRejected, Outcome};
 
 use super::harness::{Harness, NODE, service, ttl};
 use super::outages::until_sent;
@@ -152,20 +152,21 @@ async fn the_leader_judges_a_token_although_the_agent_has_noticed_no_outage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_token_takes_an_id_from_another_service_during_an_outage() {
+async fn the_token_of_a_service_removes_a_check_that_only_the_catalog_has() {
     let harness = Harness::enter(secured().await, vec![]).await;
-    let db = ServiceDef { name: "db".into(), ..service("taken") };
-    harness.registration.register(db, vec![ttl(600)], false).await.unwrap();
-    harness.cluster.cut(true);
-    let _outage = harness.cluster.hold().await;
     let app = client(&harness, APP);
-    assert!(app.register(service("taken"), vec![], false).await.is_err());
-    app.register(service("own"), vec![], false).await.unwrap();
-    assert!(app.register_check(check_of("own", "service:taken")).await.is_err());
-    for id in ["own", "successor"] {
-        app.register(service(id), vec![check_of(id, "fixed-id")], false).await.unwrap();
-    }
-    harness.registration.register(service("taken"), vec![], false).await.unwrap();
+    app.register(service("web"), vec![], false).await.unwrap();
+    let id = "_service_maintenance:web";
+    let put = CatalogOp::PutCheck {
+        node: Folded::new(NODE),
+        def: CheckDef { kind: CheckKind::Static, ..check_of("web", id) },
+        status: Health::Critical,
+        output: String::new(),
+        source: Source::Catalog,
+    };
+    harness.cluster.propose(Command::Catalog(vec![put])).await.unwrap();
+    app.deregister_check(id).await.unwrap();
+    assert_eq!(harness.status(id), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -93,7 +93,7 @@ impl Worker {
         } else {
             self.persisted.persist_first(&self.local, &catalog_update.edits).boxed()
         };
-        let unconfirmed = self.unconfirmed(&catalog_update);
+        let unconfirmed = self.unconfirmed(&catalog_update, &state);
         let verdict = catalog_update.withdrawn.clone();
         let proposal = async move {
             persisted.await;

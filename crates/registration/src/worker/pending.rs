@@ -20,7 +20,7 @@ use remora_state::{Outcome, State};
 use super::Worker;
 use crate::RegistrationError;
 use crate::catalog_update::{CatalogUpdate, Pending};
-use crate::local_state::{Check, Edit, LocalState};
+use crate::local_state::{Check, Edit};
 use crate::pending_rows::{Change, Row, Sent};
 use crate::plan::plan;
 use crate::scope::LastComparison;
@@ -46,34 +46,6 @@ pub(super) fn list_rows(rows: &BTreeSet<Row>) -> String {
         0 => ids.join(", "),
         more => format!("{} and {more} more", ids.join(", ")),
     }
-}
-
-/// Returns whether edits take the ID of an instance or check from another service, or from the node.
-fn takes_over(edits: &[Edit], local: &LocalState, state: &State) -> bool {
-    let node = &local.folded;
-    let old_service = |instance: &str| {
-        let own = local.service(instance).map(|service| &service.def.name);
-        own.or_else(|| Some(&state.instance(node, instance)?.def.name))
-    };
-    let new_service = |instance: &str| {
-        let put = edits.iter().find_map(|edit| match edit {
-            Edit::PutService(new) if *new.def.id == *instance => Some(&new.def.name),
-            _ => None,
-        });
-        put.or_else(|| old_service(instance))
-    };
-    edits.iter().any(|edit| match edit {
-        Edit::PutService(new) => old_service(&new.def.id).is_some_and(|old| *old != new.def.name),
-        Edit::PutCheck(new) => {
-            let own = local.check(&new.def.id).map(|check| &check.def);
-            own.or_else(|| Some(&*state.check(node, &new.def.id)?.def)).is_some_and(|old| {
-                old.service_id != new.def.service_id
-                    && old.service_id.as_deref().and_then(old_service)
-                        != new.def.service_id.as_deref().and_then(new_service)
-            })
-        }
-        Edit::RemoveService(_) | Edit::RemoveCheck(_) => false,
-    })
 }
 
 impl Worker {
@@ -152,13 +124,6 @@ impl Worker {
         state: &State,
     ) -> Result<(), RegistrationError> {
         let edits = plan(&self.local, state, &pending.request)?;
-        // The leader later judges only the right to the new service.
-        if pending.author.is_some()
-            && state.acl().enabled()
-            && takes_over(&edits, &self.local, state)
-        {
-            return Err(ProposeError::NoLeader.into());
-        }
         for edit in &edits {
             // The servers would refuse it for ever.
             if let Edit::PutService(service) = edit {
@@ -170,7 +135,7 @@ impl Worker {
         if self.local.pending.rows().len() >= max {
             return Err(RegistrationError::Limit { what: "pending registrations", max });
         }
-        let permission = pending.permission(&self.local);
+        let permission = pending.permission(&self.local, state);
         for edit in edits {
             for (subject, row) in
                 zip(Row::subjects(&edit, &self.local), Row::of(&edit, &self.local))

@@ -50,7 +50,7 @@ pub(super) async fn find_withdrawn(
 
 impl Worker {
     /// Returns the permissions that the leader must confirm before a command is sent.
-    pub(super) fn unconfirmed(&self, update: &CatalogUpdate) -> Vec<Permission> {
+    pub(super) fn unconfirmed(&self, update: &CatalogUpdate, state: &State) -> Vec<Permission> {
         if update.has_pending_rows {
             return self.local.pending.permissions_in_flight().cloned().collect();
         }
@@ -58,7 +58,7 @@ impl Worker {
             .requests
             .iter()
             .filter(|pending| pending.is_unconfirmed && pending.may_be_kept());
-        changes.filter_map(|pending| pending.permission(&self.local)).collect()
+        changes.filter_map(|pending| pending.permission(&self.local, state)).collect()
     }
 
     /// Keeps the content of an applied config, because a client can replace its services.
