@@ -347,6 +347,8 @@ fn a_revoked_agent_is_cut_off_whether_it_is_an_edge_or_a_server() {
     let join = vec![leader.spec.loopback.peer()];
     let guests = token(leader, &[]);
     let edge = Agent::start(with_token(&guests, AgentSpec::edge("guest", join)));
+    let error = refused(leader, &["revoke", &edge.spec.loopback.0.to_string()]);
+    assert!(error.contains("guest has that address"), "{error}");
     run_ok(leader, &["join-token", "retire", guests.id()]);
     run_ok(leader, &["revoke", "guest"]);
     eventually("the edge has no upstream", TIMEOUT, || match status(&edge.client())? {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use remora_model::{ClusterTime, Feature, Member, NodeId, NodeName, Role};
 use remora_state::names::NameCommand;
-use remora_state::{Command, Outcome, State};
+use remora_state::{Command, NodeDef, Outcome, State};
 
 use super::{Cluster, Consistency};
 use crate::peer::error::ReadError;
@@ -85,11 +85,16 @@ impl Cluster {
     }
 
     async fn exclude_name(&self, text: &str) -> Result<(), AdminError> {
-        // Whoever passes a host's name means its agent, which would keep all its rights.
+        // Whoever passes a host's name or address means its agent, which would keep all its rights.
         if let Some((label, _)) = text.split_once('.')
             && self.snapshot().member_named(label).is_some()
         {
             let why = format!("no agent is called {text}, but one is called {label}");
+            return Err(AdminError::Refused(why));
+        }
+        let has_address = |def: &NodeDef| def.agent.is_some() && *def.address == *text;
+        if let Some((node, _)) = self.snapshot().nodes().find(|(_, row)| has_address(&row.def)) {
+            let why = format!("no agent is called {text}, but {node} has that address");
             return Err(AdminError::Refused(why));
         }
         let is_id = text.parse::<u64>().is_ok();

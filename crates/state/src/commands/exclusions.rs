@@ -105,8 +105,10 @@ impl State {
 
     /// Like [`Self::token_for_other_names`], after the agent was removed.
     pub fn token_of_excluded(&self, name: &Folded) -> Option<TokenId> {
-        let token = self.names.excluded_tokens.get(name).copied();
-        token.filter(|token| self.admits_other_names(*token, None))
+        let left_behind = self.names.tokens_left_behind.iter().filter(|(_, agent)| *agent == name);
+        let own = self.names.excluded_tokens.get(name).into_iter();
+        let mut tokens = own.chain(left_behind.map(|(token, _)| token)).copied();
+        tokens.find(|token| self.admits_other_names(*token, None))
     }
 
     fn admits_other_names(&self, token: TokenId, agent: Option<NodeId>) -> bool {
