@@ -351,9 +351,13 @@ fn app_lets_no_stranger_read_a_file_with_keys() {
     let add_mode = "sed -i 's|/etc/web/keys|&, mode: \"0644\"|' app-web/remora.yaml";
     run_ok(&server, &as_admin(&format!("{add_mode}; {with_group}")));
 
-    // Another group must not leave the file with the former one.
-    let (_, error) = fails(&server, &as_admin(&format!("{app} --keys web/ --group other")));
-    assert!(error.contains("gives /etc/web/a to another group"), "{error}");
+    // An edited config must not keep the file readable for those who have lost their access.
+    for access in ["--group other", "--group root", "--mode 0600"] {
+        let narrow = format!("{app} --keys web/ {access} > /dev/null");
+        let (_, error) = fails(&server, &as_admin(&narrow));
+        assert!(error.contains("lets others read /etc/web/a"), "{access}: {error}");
+    }
+    run_ok(&server, &as_admin(&format!("{app} --keys web/ --mode 0644")));
 
     // The arguments apply to the files that have neither key.
     let files = "echo '{ service: a, keys: [a/], template: [\"t.j2:/etc/a/a\"] }' > a.yaml; \

@@ -268,9 +268,8 @@ fn restrict_old_text(spec: &TemplateSpec) {
     if let Err(error) = restricted {
         tracing::warn!(%error, "cannot restrict access to the old text");
     }
-    if spec.backup {
-        restrict_backup(spec);
-    }
+    // An earlier config may have left a backup.
+    restrict_backup(spec);
 }
 
 fn backup_path(spec: &TemplateSpec) -> PathBuf {

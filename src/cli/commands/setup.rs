@@ -32,7 +32,7 @@ const CLUSTER_ID: &str = "cluster-id";
 const APP_MARKER: &str = ".remora-app";
 /// Marks a directory whose agent can read keys, so that each of its files needs a mode. Those of
 /// 0.4.0 lack it: their apps read files without a mode, also on new hosts.
-const MODES_MARKER: &str = ".needs-modes";
+const MODES_MARKER: &str = "needs-modes";
 /// Lists the directories of an app's rendered files, one on each line.
 const DIRECTORIES: &str = "directories";
 

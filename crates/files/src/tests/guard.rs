@@ -147,7 +147,7 @@ async fn a_backup_has_the_text_and_mode_from_before() {
 
 #[tokio::test]
 async fn a_stricter_mode_also_protects_the_backup() {
-    for text in ["old", "new"] {
+    for (text, backup) in [("old", true), ("new", true), ("new", false)] {
         let world = World::new();
         for name in ["out", "out.bak"] {
             world.write(name, "old");
@@ -155,7 +155,7 @@ async fn a_stricter_mode_also_protects_the_backup() {
                 .expect("a mode");
         }
         let mut template = world.template(text, "out");
-        (template.backup, template.attributes.mode) = (true, Some(0o600));
+        (template.backup, template.attributes.mode) = (backup, Some(0o600));
         world.start(vec![template], vec![]);
         world.rendered().await;
         assert_eq!(fs::metadata(world.path("out.bak")).expect("a backup").mode() & 0o777, 0o600);

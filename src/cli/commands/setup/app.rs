@@ -117,7 +117,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     write(&dir, CLUSTER_ID, format!("{}\n", status.cluster_id))?;
     write(&dir, DIRECTORIES, plan.directories.iter().cloned().collect::<String>())?;
-    write_config(&dir, &config)?;
+    write_config(&dir, &config, &plan)?;
     output::print(&format!(
         "wrote {}. Install it on each host of the app:\n{}",
         dir.display(),
@@ -234,7 +234,7 @@ impl<'a> PolicyChange<'a> {
 }
 
 /// Writes the config, but beside one that a user has edited.
-fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
+fn write_config(dir: &Path, config: &str, plan: &Plan) -> anyhow::Result<()> {
     let path = dir.join(CONFIG);
     let old = read_if_present(&path)?.unwrap_or_else(|| with_checksum(""));
     let new = with_checksum(config);
@@ -244,6 +244,17 @@ fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
     // With the same checksum, the edits were made to this very config.
     if new.lines().next() != old.lines().next() {
         write(dir, "remora.yaml.new", new)?;
+        // The installer refuses an invalid config.
+        let edited =
+            remora_config::parse(&path, &old).map(|file| file.templates).unwrap_or_default();
+        if let Some(file) = plan.find_wider_access(&edited) {
+            bail!(
+                "{0} was edited, and lets others read {1} than --group and --mode do: merge {0}.new \
+                 into it, with its first line",
+                path.display(),
+                file.display()
+            );
+        }
         note!(
             "remora: warning: {0} was edited and is unchanged: merge {0}.new into it",
             path.display()
@@ -264,13 +275,6 @@ fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
         bail!(
             "{} was edited, and lets every user of the host read {}: add the `group` and `mode` of \
              --group or --mode to that entry",
-            path.display(),
-            file.display()
-        );
-    }
-    if let Some(file) = plan.find_other_group(&config.templates) {
-        bail!(
-            "{} was edited, and gives {} to another group than --group: make both the same",
             path.display(),
             file.display()
         );

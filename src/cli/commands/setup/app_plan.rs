@@ -227,15 +227,21 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns a file of an edited config whose planned group that config gives to no file at all.
-    /// The group has then changed since the edit, and the former one would keep its access.
-    pub fn find_other_group(&self, edited: &[TemplateSection]) -> Option<&Path> {
-        let outdated = self.templates.iter().find(|planned| {
-            edited.iter().any(|template| template.destination == planned.destination)
-                && planned.mode.is_some_and(|mode| mode.0 & OTHERS_READ == 0)
-                && edited.iter().all(|template| template.group != planned.group)
+    /// Returns a file that somebody can read by an edited config, but not by this plan.
+    pub fn find_wider_access<'a>(&self, edited: &'a [TemplateSection]) -> Option<&'a Path> {
+        let reads =
+            |template: &TemplateSection, bit| template.mode.is_none_or(|mode| mode.0 & bit != 0);
+        let is_wider = |old: &TemplateSection, new: &TemplateSection| {
+            let keeps_group = reads(new, GROUP_READS) && old.group == new.group;
+            !reads(new, OTHERS_READ)
+                && (reads(old, OTHERS_READ) || reads(old, GROUP_READS) && !keeps_group)
+        };
+        let wider = edited.iter().find(|old| {
+            self.templates
+                .iter()
+                .any(|new| new.destination == old.destination && is_wider(old, new))
         });
-        outdated.map(|template| template.destination.as_path())
+        wider.map(|template| template.destination.as_path())
     }
 
     /// Checks the config as an agent does, except for what depends on its host.
