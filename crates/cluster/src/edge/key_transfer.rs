@@ -2,38 +2,103 @@
 //!
 //! A snapshot holds back all changes on its stream, and one with many keys may take minutes. So it
 //! gets a stream of its own, while the first one keeps lookups and registrations current.
+//!
+//! A snapshot cannot be resumed. So the transfer outlasts a short break of the network, although the
+//! stream of the catalog does not, and may continue at another source.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 
 use remora_rpc::{RpcChannel, StreamReceiver};
 use remora_state::State;
 
-use super::source_search::{SourceError, Sources, next_frame};
-use crate::replication::apply_stream::StreamApplier;
-use crate::replication::messages::SourceStatus;
+use super::selector::Contact;
+use super::source_search::{Offer, SourceError, Sources, next_frame};
+use crate::replication::apply_stream::{StreamApplier, StreamError};
+use crate::replication::source_selection::{Fitness, fitness};
 
-/// A stream of the whole state that can replace the stream of the catalog.
+/// How much longer than any other stream this one may be silent. A source gives up after 10 s.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A stream of the whole state that can replace the stream of the catalog, and what it has brought.
+pub type Fetched = (Offer, StreamApplier);
+
+/// A transfer in progress.
 pub struct KeyTransfer {
-    pub stream: StreamReceiver,
-    pub applier: StreamApplier,
-    /// The source's last heartbeat on this stream.
-    pub status: SourceStatus,
+    pub source: SocketAddr,
+    is_stalled: Arc<AtomicBool>,
+    fetched: BoxFuture<'static, Result<Fetched, SourceError>>,
 }
 
-/// Applies a stream of the source at `addr`, until it has all that this agent's readers have seen.
-pub async fn run(
-    sources: &Sources,
-    addr: SocketAddr,
+impl KeyTransfer {
+    /// `connect_time` is that of the source's first stream.
+    pub fn start(
+        sources: Arc<Sources>,
+        source: Contact,
+        connect_time: Duration,
+        applier: StreamApplier,
+    ) -> KeyTransfer {
+        let is_stalled = Arc::new(AtomicBool::new(false));
+        let fetched = fetch(sources, source, connect_time, applier, is_stalled.clone()).boxed();
+        KeyTransfer { source: source.addr, is_stalled, fetched }
+    }
+
+    /// Returns whether keys are arriving from this agent. It then works, even if they fill a slow link
+    /// and silence its other stream.
+    pub fn is_moving_from(&self, source: SocketAddr) -> bool {
+        self.source == source && !self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Cancel safe. It must not be called again once it has returned.
+    pub async fn finish(&mut self) -> Result<Fetched, SourceError> {
+        self.fetched.as_mut().await
+    }
+}
+
+/// Applies a stream of the source, until it has all that this agent's readers have seen.
+async fn fetch(
+    sources: Arc<Sources>,
+    source: Contact,
+    connect_time: Duration,
     mut applier: StreamApplier,
-) -> Result<KeyTransfer, SourceError> {
+    is_stalled: Arc<AtomicBool>,
+) -> Result<Fetched, SourceError> {
     let request = applier.options.request_after(applier.state()).encode();
-    let mut stream = sources.streams.open_stream(addr, RpcChannel::Replication, request).await?;
+    let opened = sources.streams.open_stream(source.addr, RpcChannel::Replication, request);
+    let mut stream = opened.await?;
     let mut status = sources.read_status(&mut stream).await?;
     while !includes(applier.state(), &sources.replica.snapshot()) {
-        let frame = next_frame(&mut stream, applier.silence()).await?;
+        // The catalog has moved on at another source, and this one will not catch up with it.
+        if applier.state().is_bootstrapped()
+            && fitness(&status) == Fitness::Leaderless
+            && status.applied <= applier.state().applied()
+        {
+            return Err(StreamError::Behind(status.applied.index).into());
+        }
+        let frame = next_frame_patiently(&mut stream, applier.silence(), &is_stalled).await?;
         status = applier.take(frame)?.unwrap_or(status);
     }
-    Ok(KeyTransfer { stream, applier, status })
+    Ok((Offer { source, stream, status, connect_time }, applier))
+}
+
+async fn next_frame_patiently(
+    stream: &mut StreamReceiver,
+    silence: Duration,
+    is_stalled: &AtomicBool,
+) -> Result<Bytes, SourceError> {
+    let mut frame = next_frame(stream, silence).await;
+    if matches!(frame, Err(SourceError::Silent(_))) {
+        is_stalled.store(true, Ordering::Relaxed);
+        frame = next_frame(stream, silence + PATIENCE).await;
+        is_stalled.store(false, Ordering::Relaxed);
+    }
+    frame
 }
 
 fn includes(state: &State, other: &State) -> bool {

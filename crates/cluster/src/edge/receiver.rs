@@ -5,8 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
-use futures::future::{Fuse, FusedFuture as _};
+use futures::future::OptionFuture;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +15,7 @@ use remora_text::units::human_bytes;
 
 use super::Edge;
 use super::followed_keys::{self, KeyUpdate};
-use super::key_transfer::{self, KeyTransfer};
+use super::key_transfer::{Fetched, KeyTransfer};
 use super::memory_report::MemoryReport;
 use super::selector::Contact;
 use super::source_review::{Reason, SourceReview};
@@ -113,8 +112,9 @@ impl ReplicationReceiver {
     /// Replicates from one upstream after the other. `keys` arrive apart from the streams.
     async fn replicate(&mut self, mut keys: mpsc::Receiver<KeyUpdate>) {
         let mut offer = self.find_source().await;
+        let mut transfer = None;
         loop {
-            offer = match self.follow(offer, &mut keys).await {
+            offer = match self.follow(offer, &mut keys, &mut transfer).await {
                 Some(successor) => successor,
                 None => self.find_source().await,
             };
@@ -143,6 +143,7 @@ impl ReplicationReceiver {
         &mut self,
         offer: Offer,
         keys: &mut mpsc::Receiver<KeyUpdate>,
+        transfer: &mut Option<KeyTransfer>,
     ) -> Option<Offer> {
         let Offer { source, stream, status, connect_time } = offer;
         let sources = self.sources.clone();
@@ -162,7 +163,6 @@ impl ReplicationReceiver {
         }
         self.record_status(&mut session, status);
         let mut better_source = pin!(review.until_better_source());
-        let mut key_transfer = pin!(Fuse::terminated());
         let ended = loop {
             if self.applier.state().applied().index >= begun_at {
                 replica.end_catch_up();
@@ -172,24 +172,32 @@ impl ReplicationReceiver {
             if review.options.is_starting() && !self.applier.options.is_starting() {
                 review.options = self.applier.options;
                 better_source.set(review.until_better_source());
+                *transfer = None;
             }
-            if self.applier.has_catalog_first() && key_transfer.is_terminated() {
+            if self.applier.has_catalog_first() && transfer.is_none() {
                 let applier = self.applier.for_keys();
-                key_transfer.set(key_transfer::run(&sources, source.addr, applier).boxed().fuse());
+                *transfer =
+                    Some(KeyTransfer::start(sources.clone(), source, connect_time, applier));
             }
-            let is_transferring = !key_transfer.is_terminated();
+            let finished = OptionFuture::from(transfer.as_mut().map(KeyTransfer::finish));
             tokio::select! {
                 step = self.step(&mut session, keys) => match step {
-                    // The keys may fill a slow link. Their stream has its own timeout.
-                    Err(SourceError::Silent(_)) if is_transferring => {}
+                    Err(SourceError::Silent(_))
+                        if transfer.as_ref().is_some_and(|it| it.is_moving_from(source.addr)) => {}
                     Err(error) => break Err(error),
                     Ok(()) => {}
                 },
                 better = &mut better_source => break Ok(better),
-                // It is pending for ever while it is terminated.
-                done = &mut key_transfer => {
-                    if let Err(error) = done.and_then(|done| self.switch_stream(&mut session, done)) {
-                        break Err(error);
+                Some(fetched) = finished => {
+                    let is_own = transfer.take().is_some_and(|it| it.source == source.addr);
+                    match fetched.and_then(|fetched| self.take_over(fetched)) {
+                        Ok(offer) => {
+                            replica.end_catch_up();
+                            return Some(offer);
+                        }
+                        Err(error) if is_own => break Err(error),
+                        // The next turn asks the current source.
+                        Err(error) => tracing::debug!(%error, "a former source has not sent the keys"),
                     }
                 }
             }
@@ -214,16 +222,10 @@ impl ReplicationReceiver {
         }
     }
 
-    /// Continues with the stream that has brought the keys.
-    fn switch_stream(
-        &mut self,
-        session: &mut Session,
-        transfer: KeyTransfer,
-    ) -> Result<(), SourceError> {
-        session.stream = transfer.stream;
-        self.applier.take_over(transfer.applier)?;
-        self.record_status(session, transfer.status);
-        Ok(())
+    /// Installs the keys, and returns the stream that has brought them.
+    fn take_over(&mut self, (offer, applier): Fetched) -> Result<Offer, SourceError> {
+        self.applier.take_over(applier.state().clone())?;
+        Ok(offer)
     }
 
     fn record_switch(&mut self, source: SocketAddr, successor: SocketAddr, reason: Reason) {

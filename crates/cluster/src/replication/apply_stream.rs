@@ -263,12 +263,10 @@ impl StreamApplier {
         StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
     }
 
-    /// Installs the state of an applier from [`StreamApplier::for_keys`], and continues its stream.
-    pub fn take_over(&mut self, other: StreamApplier) -> Result<(), StreamError> {
-        let state = other.state().clone();
-        (self.arriving, self.silence, self.is_catalog_first) =
-            (other.arriving, other.silence, false);
-        self.install(state)
+    /// Installs the state of an applier from [`StreamApplier::for_keys`], whose stream comes next.
+    pub fn take_over(&mut self, state: State) -> Result<(), StreamError> {
+        let was_catalog_first = std::mem::take(&mut self.is_catalog_first);
+        self.install(state).inspect_err(|_| self.is_catalog_first = was_catalog_first)
     }
 
     /// Returns the size in bytes of what the stream has replicated. The keys of a view are

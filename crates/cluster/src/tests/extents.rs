@@ -182,6 +182,38 @@ async fn a_switch_of_the_source_after_the_key_transfer_keeps_the_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_key_transfer_outlasts_a_break_of_the_link_but_not_its_source() {
+    for is_source_lost in [false, true] {
+        let (world, network) = World::with_test_network();
+        let servers = world.servers(3).await;
+        let source = servers.iter().find(|it| !it.leads()).unwrap();
+        put_large_keys(source, 8).await;
+        for server in &servers {
+            network.throttle(server.name(), "e1", 125_000);
+        }
+        let edge = Agent::start(world.edge("e1", &[source.addr()])).await;
+        until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+        let duration = Duration::from_secs(source.cluster.snapshot().usage().shared() / 125_000);
+        sleep(duration * 3 / 4).await;
+        assert!(!edge.has("large/0"));
+
+        servers.iter().for_each(|server| network.cut_both_ways(server.name(), "e1"));
+        sleep(Duration::from_secs(3)).await;
+        network.heal();
+        if is_source_lost {
+            network.cut_both_ways(source.name(), "e1");
+        }
+        register(source, "db").await;
+        sleep(duration / 2).await;
+        assert!(lists(&edge, "db"));
+        assert_eq!(edge.has("large/0"), !is_source_lost);
+        edge.cluster.until_synced().await;
+        source.put("later", "1").await;
+        until("changes arrive", || edge.has("later")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn keys_in_use_cross_a_slow_link_once_while_more_subscriptions_begin() {
     let (world, network) = World::with_test_network();
     let server = world.servers(1).await.remove(0);
