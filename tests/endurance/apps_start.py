@@ -1,17 +1,24 @@
-"""The cells apps/start: an edge starts before its host's network is complete."""
+"""The cells apps/start: an edge starts before its host's network is complete, or on a slow link."""
+
+import os
+import threading
 
 from harness.wait import require
 
 from .apps_network import ROUTER, run_ip
 from .apps_site import Site
-from .cluster import Cluster, wait_until
+from .cluster import Cluster, observe, run, wait_until
 
 LAN_ADDRESS = "198.51.100.5"
 VPN_ADDRESS = "203.0.113.5"
 
 
 def cells():
-    return {"apps/start/late-vpn": late_vpn}
+    return {
+        "apps/start/late-vpn": late_vpn,
+        "apps/start/slow-link/renewal": renewal_beside_a_large_read,
+        "apps/start/slow-link/slot": slot_beside_a_large_prefix,
+    }
 
 
 def late_vpn():
@@ -38,3 +45,58 @@ def late_vpn():
         address = server.must("GET", "/v1/catalog/node/edge").json()["Node"]["Address"]
         require(address == VPN_ADDRESS, f"the edge has published {address}")
         server.wait_passing()
+
+
+def put_large_keys(server):
+    """They take over half a minute on the link of `slow_down`."""
+    for number in range(16):
+        server.must("PUT", f"/v1/kv/large/{number}", os.urandom(256 * 1024))
+
+
+def slow_down(link):
+    run("tc", "qdisc", "add", "dev", link, "root", "tbf", "rate", "1mbit", "burst", "16k", "latency", "100ms")
+
+
+def renewal_beside_a_large_read():
+    """One app's read of many keys does not cost another app its session."""
+    with Cluster() as cluster:
+        site = Site(cluster, "edge")
+        site.start_servers(1, {})
+        server, edge = site.servers[0], site.add_edge("edge")
+        put_large_keys(server)
+        server.must("PUT", "/v1/catalog/register", {"Node": "holder", "Address": LAN_ADDRESS})
+        slow_down("host1")
+        edge.start()
+        wait_until("the catalog has arrived", lambda: edge.must("GET", "/v1/catalog/nodes"))
+        request = {"Node": "holder", "TTL": "10s", "Checks": []}
+        session = edge.must("PUT", "/v1/session/create", request).json()["ID"]
+        reader = threading.Thread(target=edge.call, args=("GET", "/v1/kv/large/?recurse"), daemon=True)
+        reader.start()
+        observe(20, lambda: edge.must("PUT", f"/v1/session/renew/{session}", timeout=10))
+        require(reader.is_alive() and not edge.is_ready(), "the link was not slow enough")
+
+
+def slot_beside_a_large_prefix():
+    """An edge that cannot see the queue of reloads yet takes no place in it."""
+    with Cluster(acl=True) as cluster:
+        site = Site(cluster, "policies")
+        site.start_servers(1, {})
+        server, edge = site.servers[0], site.add_edge("edge")
+        put_large_keys(server)
+        reloaded = cluster.directory / "reloaded"
+        site.file.write_text("the last version")
+        edge.config["reloads"] = {"app": {"slots": 1, "command": ["touch", str(reloaded)]}}
+        edge.config["templates"] = [
+            {"contents": "{{ service('web') | length }}", "destination": str(site.file), "reload": "app"}
+        ]
+        edge.config["files"] = [{"prefix": "large/", "directory": str(cluster.directory / "large")}]
+        slow_down("host1")
+        edge.start()
+        wait_until("the file is rendered", lambda: site.file.read_text() == "0")
+
+        def check_queue():
+            places = server.call("GET", "/v1/kv/remora/reload/?keys")
+            require(places.status == 404 or reloaded.exists(), f"the edge holds up others: {places}")
+
+        observe(10, check_queue)
+        wait_until("the app is reloaded", reloaded.exists, seconds=120)

@@ -95,6 +95,13 @@ fn an_edge_publishes_the_address_of_a_route_that_comes_late() {
 }
 
 #[test]
+#[ignore = "needs root and tc"]
+fn an_edge_on_a_slow_link_holds_up_nobody() {
+    run_sample("apps/start/slow-link/renewal");
+    run_sample("apps/start/slow-link/slot");
+}
+
+#[test]
 fn every_command_is_classified() {
     run_sample("defaults/commands/classified");
 }
