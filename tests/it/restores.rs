@@ -375,3 +375,32 @@ fn no_client_undoes_a_revocation_by_restoring_another_clusters_backup_again() {
     assert_eq!(restore(&manager, "/v1/snapshot?with_access").status, 200);
     assert_eq!(admin.get(&token).unwrap().status, 200);
 }
+
+#[test]
+fn a_backup_that_was_repaired_in_another_cluster_undoes_no_revocation() {
+    const LEAKED: &str = "00000000-0000-4000-8000-00000000000a";
+    let start = |name| {
+        let agent = Agent::start(AgentSpec::server(name).with("acl: { enabled: true }"));
+        let created = agent.client().put("/v1/acl/bootstrap", "").unwrap().json();
+        let secret = created["SecretID"].as_str().unwrap().to_owned();
+        (agent, secret)
+    };
+    let ((live, manager), (scratch, scratch_manager)) = (start("live"), start("scratch"));
+    let run_as = |agent: &Agent, token: &str, script: &str| {
+        run_ok(agent, &format!("set -e; export REMORA_TOKEN={token}; {script}"))
+    };
+    let create = format!("remora acl token create --accessor {LEAKED}; remora snapshot save first");
+    run_as(&live, &manager, &create);
+    let restore = format!("remora snapshot restore {}", live.path("first").display());
+    run_as(&scratch, &scratch_manager, &restore);
+    run_as(&scratch, &manager, "remora kv put a repaired; remora snapshot save second");
+
+    let (admin, token) = (live.client().with_token(&manager), format!("/v1/acl/token/{LEAKED}"));
+    assert_eq!(admin.delete(&token).unwrap().status, 200);
+    let second = scratch.path("second");
+    let refusal = admin.put("/v1/snapshot", std::fs::read(&second).unwrap()).unwrap().text();
+    assert_has(&refusal, &["a copy of this cluster", "--with-access"]);
+    let restore = format!("remora snapshot restore --keys-only {}", second.display());
+    assert_has(&run_as(&live, &manager, &format!("{restore}; remora kv get a")), &["repaired"]);
+    assert_ne!(admin.get(&token).unwrap().status, 200);
+}

@@ -315,6 +315,13 @@ impl Acl {
         *self == Acl::default()
     }
 
+    /// Returns whether both have a token or policy with the same ID, other than the fixed ones.
+    pub fn shares_ids_with(&self, other: &Acl) -> bool {
+        let fixed = [MANAGEMENT, READ_ONLY, crate::initial_access::LOOKUPS];
+        self.tokens.keys().any(|id| *id != ANONYMOUS && other.token(*id).is_some())
+            || self.policies.keys().any(|id| !fixed.contains(id) && other.policy(*id).is_some())
+    }
+
     /// Returns all rows as changes, which rebuild this value when they are applied in order.
     pub fn rows(&self) -> impl Iterator<Item = AclChange> {
         std::iter::once(AclChange::Switch(self.switch))

@@ -13,7 +13,7 @@ use super::user_commands::{PasswordHash, UserCommand};
 use super::users::{ROOT, UserTable};
 
 /// The policy that `acl.anonymous_lookups` links to the anonymous token.
-const LOOKUPS: AclId = AclId(0x6c0f_1d52_8b7e_4a39_9c64_2e85_d3a7_b101);
+pub(crate) const LOOKUPS: AclId = AclId(0x6c0f_1d52_8b7e_4a39_9c64_2e85_d3a7_b101);
 const LOOKUPS_NAME: &str = "remora-anonymous-lookups";
 const LOOKUPS_RULES: &str =
     "service_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\n";

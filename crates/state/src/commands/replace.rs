@@ -71,6 +71,11 @@ fn replace_by_backup(
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
     let is_own = backup.identity.cluster == base.identity.cluster;
+    if !is_own && access == AccessAfterRestore::Current && is_of_copy(&backup, base) {
+        let why = "the backup is of a copy of this cluster, so it would bring back revoked tokens and \
+                   users: add --with-access to accept that, or use --keys-only";
+        return Err(CommandRejected::Restore(why.to_owned()));
+    }
     let access = if is_own { access } else { AccessAfterRestore::Backup };
     if access == AccessAfterRestore::Current && has_later_access(&backup, base) {
         let why = "the backup has changes of tokens or users that this cluster has lost in a \
@@ -85,6 +90,14 @@ fn replace_by_backup(
     }
     service_limit::remove_unwritable(change_set);
     Ok(outcome)
+}
+
+/// Returns whether another cluster has got credentials from this one, as a cluster does in which a
+/// backup is repaired. IDs and salts are random, so unrelated clusters share none.
+fn is_of_copy(backup: &State, base: &State) -> bool {
+    let mut passwords = backup.passwords.iter();
+    backup.acl.shares_ids_with(&base.acl)
+        || passwords.any(|(user, hash)| base.passwords.get(user) == Some(hash))
 }
 
 /// Returns whether the cluster was recovered from a state before the backup's ACLs or users. Either

@@ -266,6 +266,16 @@ fn revoked_after_backup() -> (Vec<u8>, TestStore) {
     (data, store)
 }
 
+/// Returns a cluster with another ID, and a management token of its own.
+fn another_cluster() -> TestStore {
+    let mut store = with_node();
+    store.state.identity.cluster = 2;
+    for command in [enable(DefaultPolicy::Deny), bootstrap(20)] {
+        run(&mut store, command);
+    }
+    store
+}
+
 fn has_revoked(state: &State) -> [bool; 2] {
     [state.acl().token(AclId(11)).is_some(), state.accounts().user("eve").is_some()]
 }
@@ -326,6 +336,9 @@ fn a_query_that_lends_a_token_is_restored_only_with_access_control() {
         for id in [1, 5, 6] {
             run(&mut store, Command::QueryDelete(QueryId(id)));
         }
+        if !is_own {
+            store = another_cluster();
+        }
         run(&mut store, Command::SessionCreate(session(1, "n1", &[])));
         for def in [
             lending(2, "narrowed", "web"),
@@ -335,9 +348,6 @@ fn a_query_that_lends_a_token_is_restored_only_with_access_control() {
             QueryDef { session: Some(SessionId(1)), ..lending(9, "newer-session", "web") },
         ] {
             put_query(&mut store, def);
-        }
-        if !is_own {
-            store.state.identity.cluster = 2;
         }
         replace(&mut store, source, &data, at(FLOOR));
         assert_eq!(&queries(&store.state), expected, "{case}");
@@ -357,10 +367,27 @@ fn a_cluster_that_has_disabled_access_control_keeps_that_too() {
 
 #[test]
 fn another_cluster_gets_the_access_control_of_the_backup() {
-    let (data, mut store) = revoked_after_backup();
-    store.state.identity.cluster = 2;
+    let (data, _) = revoked_after_backup();
+    let mut store = another_cluster();
     replace(&mut store, DATA, &data, at(FLOOR));
     assert_eq!(has_revoked(&store.state), [true; 2]);
+}
+
+#[test]
+fn the_backup_of_a_copy_brings_back_what_was_revoked_only_on_request() {
+    for (source, is_revived) in [(DATA, false), (BACKUP, true)] {
+        for shares_token in [true, false] {
+            let (data, mut store) = revoked_after_backup();
+            store.state.identity.cluster = 2;
+            if shares_token {
+                store.state.passwords.clear();
+            } else {
+                run(&mut store, Command::Acl(AclCommand::TokenDelete(AclId(10))));
+            }
+            replace(&mut store, source, &data, at(FLOOR));
+            assert_eq!(has_revoked(&store.state), [is_revived; 2], "{source:?} {shares_token}");
+        }
+    }
 }
 
 #[test]
