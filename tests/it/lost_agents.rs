@@ -110,6 +110,33 @@ fn a_returning_agents_instance_is_tried_until_its_first_probe_unless_it_had_fail
 }
 
 #[test]
+fn a_returning_agents_instance_is_tried_until_its_app_reports_again() {
+    let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
+    let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);
+    let ip = spec.loopback.0;
+    let _app = App::start("db", ip, 8080);
+    let service = json!({ "name": "db", "address": ip, "port": 8080, "checks": [{ "ttl": "5m" }] });
+    let mut callee = Agent::start(spec.with(&format!("services: [{service}]")));
+    let caller = Agent::start(spec_of_caller(&server, "http"));
+    let upstream = Client::new(&format!("{}:9000", caller.spec.loopback.0));
+    let call = || upstream.get("/who").unwrap().status;
+    let checks = || caller.client().get("/v1/health/node/callee?stale").unwrap().text();
+    let report = |callee: &Agent, result: &str| {
+        let response = callee.client().put(&format!("/v1/agent/check/{result}/service:db"), "");
+        assert_eq!(response.unwrap().status, 200);
+    };
+    report(&callee, "pass");
+    wait_until("the instance is healthy", || call() == 200);
+    callee.kill();
+    wait_until("the agent is lost", || checks().contains("critical"));
+    callee.launch_again();
+    wait_until("the agent is back", || checks().contains("since the agent returned"));
+    assert_eq!(call(), 200);
+    report(&callee, "fail");
+    wait_until("the app has said no", || call() == 503);
+}
+
+#[test]
 fn a_lost_agents_instance_is_tried_after_a_replica_that_has_served_beside_it() {
     let server = Agent::start(AgentSpec::server("server").with_cluster("max_expiry_pause: 0s"));
     let spec = AgentSpec::edge("callee", vec![server.spec.loopback.peer()]);

@@ -303,7 +303,7 @@ impl CheckDef {
     }
 }
 
-/// The output of a critical probe that passed until its agent was lost, and has not run since the
+/// The output of a critical check that passed until its agent was lost, and has had no result since the
 /// agent's return. Upstreams act on this text, so it must not change.
 pub const UNCHECKED_SINCE_RETURN: &str = "Not checked yet since the agent returned";
 

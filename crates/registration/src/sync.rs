@@ -157,14 +157,14 @@ pub(super) fn adopted_check(
     check.with_result(Health::Critical, NOT_CHECKED_YET)
 }
 
-/// Returns whether a probe passed until the agent was lost, and nothing else is known against its
+/// Returns whether a check passed until the agent was lost, and nothing else is known against its
 /// instance. Upstreams try such an instance as a last resort, and the agent's return must not end that.
 /// The result itself is too old to keep: the host may have rebooted.
 fn was_only_agent_lost(local: &LocalState, row: &CheckRow, state: &State) -> bool {
     let of_node = state.checks_of(&row.node, "").iter();
     let mut failing =
         of_node.filter(|check| check.source == Source::System && check.status == Health::Critical);
-    matches!(row.def.kind, CheckKind::Probe { .. })
+    matches!(row.def.kind, CheckKind::Probe { .. } | CheckKind::Ttl { .. })
         && (row.status != Health::Critical || &*row.output == UNCHECKED_SINCE_RETURN)
         && is_about_same_app(local, row, state)
         && failing.all(|check| state.is_only_agent_gone(check))

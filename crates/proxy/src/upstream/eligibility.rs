@@ -52,8 +52,9 @@ fn is_timed_out(check: &CheckRow) -> bool {
     is_probe(check) && has_only_timeouts(&check.output)
 }
 
+/// The next result replaces this output, at the latest when a TTL expires.
 fn is_unchecked_since_return(check: &CheckRow) -> bool {
-    is_probe(check) && &*check.output == UNCHECKED_SINCE_RETURN
+    &*check.output == UNCHECKED_SINCE_RETURN
 }
 
 /// Returns whether one of the instance's own probes is slow, or has timed out.
