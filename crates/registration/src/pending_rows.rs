@@ -50,6 +50,15 @@ impl Row {
         }
     }
 
+    /// Returns the edit that gives this subject its present content again, if it exists.
+    pub(super) fn to_edit(&self, local: &LocalState) -> Option<Edit> {
+        match self {
+            Row::Service(id) => local.service(id).cloned().map(Edit::PutService),
+            Row::Check(id) => local.check(id).cloned().map(Edit::PutCheck),
+            Row::Result(_) => None,
+        }
+    }
+
     /// Returns the row with which a check is sent.
     pub(super) fn of_check(def: &CheckDef) -> Row {
         def.service_id.clone().map_or_else(|| Row::Check(def.id.clone()), Row::Service)
@@ -105,16 +114,26 @@ pub(super) struct Change {
     pub(super) permissions: Vec<Permission>,
     /// It registers an instance whose removal was pending. That returns if the change is discarded.
     pub(super) follows_removal: bool,
+    /// Brings back what the subject was before the outage. A discard needs that only if the catalog has
+    /// lost the whole node meanwhile, which is too rare to store it.
+    #[serde(skip)]
+    pub(super) original: Option<Box<Edit>>,
 }
 
 impl Change {
     pub(super) fn new(row: Row, permission: Option<Permission>) -> Change {
-        Change { row, permissions: Vec::from_iter(permission), follows_removal: false }
+        Change {
+            row,
+            permissions: Vec::from_iter(permission),
+            follows_removal: false,
+            original: None,
+        }
     }
 
     /// Keeps what must outlast this change of the `last` one, which it replaces. `local` does not
     /// include the edit yet.
     pub(super) fn inherit(&mut self, last: &Change, edit: &Edit, local: &LocalState) {
+        self.original.clone_from(&last.original);
         let is_repetition = match edit {
             Edit::PutService(service) => {
                 let old = local.service(&service.def.id);

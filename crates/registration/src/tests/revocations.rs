@@ -273,3 +273,59 @@ async fn a_discarded_registration_keeps_a_pending_result_and_maintenance() {
     assert_eq!(harness.status("service:web"), Some(Health::Critical));
     assert_eq!(harness.status(maintenance), Some(Health::Critical));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_discard_restores_the_former_rows_after_the_catalog_has_lost_the_node() {
+    for is_node_lost in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let harness = start_with_disk(dir.path(), secured().await).await;
+        let app = client(&harness, APP);
+        let ids = ["checked", "moved", "repeated"];
+        for id in ids {
+            app.register(service(id), vec![ttl(600)], false).await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        harness.cluster.cut(true);
+        let outage = harness.cluster.hold().await;
+        app.deregister_check("service:checked").await.unwrap();
+        let moved = ServiceDef { port: 666, ..service("moved") };
+        for def in [moved, service("repeated"), service("new")] {
+            app.register(def, vec![ttl(600)], false).await.unwrap();
+        }
+        change(&harness.cluster, AclCommand::TokenDelete(APP));
+        let node = Folded::new(NODE);
+        let removals = if is_node_lost {
+            vec![CatalogOp::RemoveNode(node.clone())]
+        } else {
+            vec![CatalogOp::RemoveInstance { node: node.clone(), id: "repeated".into() }]
+        };
+        harness.cluster.overtake(Command::Catalog(removals));
+        harness.cluster.cut(false);
+        drop(outage);
+        until_sent(&harness).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        let state = harness.state();
+        for id in ids {
+            let exists = is_node_lost || id != "repeated";
+            let port = state.instance(&node, id).map(|row| row.def.port);
+            assert_eq!(port, exists.then_some(8080), "{id}, {is_node_lost}");
+            assert_eq!(harness.status(&format!("service:{id}")).is_some(), exists, "{id}");
+        }
+        assert!(!harness.has("new"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_succeeds_although_it_is_sent_with_a_denied_registration() {
+    let harness = Harness::enter(secured().await, vec![]).await;
+    let (revoked, valid) = (client(&harness, APP), client(&harness, OTHER));
+    valid.register(service("web"), vec![ttl(600)], false).await.unwrap();
+    change(&harness.cluster, AclCommand::TokenDelete(APP));
+    let (denied, report) = tokio::join!(
+        revoked.register(service("new"), vec![], false),
+        valid.report("service:web", Health::Passing, String::new())
+    );
+    assert!(denied.is_err() && report.is_ok(), "{denied:?} {report:?}");
+    assert_eq!(harness.status("service:web"), Some(Health::Passing));
+}

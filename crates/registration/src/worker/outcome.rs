@@ -83,6 +83,10 @@ impl Worker {
         if matches!(refusal, CommandRejected::OverCapacity { .. }) {
             self.retry_smaller(catalog_update, &refusal);
         }
+        // The results of checks are not the cause, and may be another client's.
+        if matches!(refusal, CommandRejected::Denied(_)) && !catalog_update.requests.is_empty() {
+            self.unsent.reports.append(&mut catalog_update.reports);
+        }
         if catalog_update.requests.len() > 1 {
             self.one_by_one += catalog_update.requests.len();
             for pending in catalog_update.requests.drain(..).rev() {

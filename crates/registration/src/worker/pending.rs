@@ -141,9 +141,12 @@ impl Worker {
                 zip(Row::subjects(&edit, &self.local), Row::of(&edit, &self.local))
             {
                 let mut change = Change::new(row, permission.clone());
-                if let Some(last) = self.local.pending.changes().get(&subject) {
-                    change.inherit(last, &edit, &self.local);
+                match self.local.pending.changes().get(&subject) {
+                    Some(last) => change.inherit(last, &edit, &self.local),
+                    None => change.original = subject.to_edit(&self.local).map(Box::new),
                 }
+                // A change that needs no permission stays, so nothing may bring back what it has replaced.
+                change.original.take_if(|_| change.permissions.is_empty());
                 self.local.pending.insert_change(subject, change);
             }
             self.edit(self.local.updated(edit));

@@ -80,9 +80,15 @@ impl Worker {
         }
         self.repeat_deregistrations(&discarded, &state);
         let subjects = self.subjects_to_undo(withdrawn, &state);
+        let changes = self.local.pending.changes();
+        let originals: Vec<_> =
+            subjects.iter().map(|subject| changes.get(subject)?.original.clone()).collect();
         self.local.pending.discard(&subjects);
-        for subject in &subjects {
-            self.undo(subject, &state);
+        for (subject, original) in subjects.iter().zip(originals) {
+            match original.filter(|original| self.is_lost(original, &state)) {
+                Some(original) => self.edit(*original),
+                None => self.undo(subject, &state),
+            }
         }
         let configured = self.local.configured.clone();
         for edit in configure(&self.local, &state, &configured).unwrap_or_default() {
@@ -142,6 +148,24 @@ impl Worker {
             }
         }
         subjects
+    }
+
+    /// Returns whether only this agent still knows a row. The next comparison then treats it like one that
+    /// no client has touched: it registers it again, unless it was deregistered.
+    fn is_lost(&self, original: &Edit, state: &State) -> bool {
+        let node = &self.local.folded;
+        match original {
+            Edit::PutService(service) => state.instance(node, &service.def.id).is_none(),
+            Edit::PutCheck(check) => {
+                state.check(node, &check.def.id).is_none()
+                    && check
+                        .def
+                        .service_id
+                        .as_ref()
+                        .is_none_or(|id| self.local.service(id).is_some())
+            }
+            Edit::RemoveService(_) | Edit::RemoveCheck(_) => false,
+        }
     }
 
     /// Takes back what a client has registered. The next comparison adopts whatever the local state then
