@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use remora_lifecycle::Backoff;
 use remora_model::Feature;
 use remora_rpc::ConnectionPool;
-use remora_state::{HeldKeys, KeyDiff, KnownKeys, NotHeld, Topic};
+use remora_state::{HeldKeys, KeyDiff, KnownKeys, NotHeld, State, Topic};
 
 use super::Edge;
 use super::exposed_ranges::ExposedRanges;
@@ -71,6 +71,7 @@ pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
         // cancellation would not stop it: the next request would only fetch the same keys again.
         let is_pending = |range| matches!(state.holds_range(range), Err(NotHeld::Pending(_)));
         let is_fetching = knows_diffs && known.ranges().any(is_pending);
+        let view = state.view().cloned();
         // A snapshot would keep withdrawn values in memory.
         drop(state);
         if exposed.exceed(&held) {
@@ -96,13 +97,16 @@ pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
             while subscriptions.changed().await.is_ok() && edge.replica.subscribed_keys() == asked {
             }
         };
-        // The server that is being polled may have missed the restore.
-        let is_restored = async {
-            while edge.replica.snapshot().identity().lineage == lineage {
+        // The server that is being polled may have missed a restore. And a response that is on its way
+        // may have keys that were withdrawn since.
+        let is_current =
+            |state: &State| state.identity().lineage == lineage && state.view() == view.as_ref();
+        let is_outdated = async {
+            while is_current(&edge.replica.snapshot()) {
                 members.changed().await;
             }
         };
-        let is_obsolete = select(Box::pin(is_restored), Box::pin(wants_others)).map(drop);
+        let is_obsolete = select(Box::pin(is_outdated), Box::pin(wants_others)).map(drop);
         let answer = tokio::select! {
             biased;
             () = is_obsolete => {

@@ -115,6 +115,27 @@ async fn an_edge_follows_the_keys_that_it_reads_for_as_long_as_it_may() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn keys_that_are_withdrawn_on_their_way_never_arrive() {
+    let (world, network) = World::with_test_network();
+    let server = Agent::start(server(&world)).await;
+    set_rules(&server, r#"key_prefix "" { policy = "read" }"#).await;
+    super::extents::put_large_keys(&server, 4).await;
+    server.put("web/a", "1").await;
+    let edge =
+        Agent::start(edge_with(&server, &[POLICY], world.edge("e1", &[server.addr()])).await).await;
+    edge.synced().await;
+    network.throttle(server.name(), "e1", 125_000);
+    let prefixes = ["large/", "web/"].map(|prefix| Topic::Prefix(prefix.into()));
+    let mut reader = edge.cluster.watch(prefixes);
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    set_rules(&server, r#"key_prefix "web/" { policy = "read" }"#).await;
+    while !edge.has("web/a") {
+        reader.changed().await;
+        assert!(!edge.has("large/0"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_edge_follows_its_keys_after_each_recovery_of_the_same_copy() {
     let world = World::new();
     // The server keeps its port, which no other test can take at this address.

@@ -55,7 +55,7 @@ async fn start(config: Config, max_extent: Extent) -> Agent {
 }
 
 /// Writes `count` keys of 256 KiB below `large/`.
-async fn put_large_keys(server: &Agent, count: usize) {
+pub(super) async fn put_large_keys(server: &Agent, count: usize) {
     for number in 0..count {
         server.put(&format!("large/{number}"), &"x".repeat(256 * 1024)).await;
     }
