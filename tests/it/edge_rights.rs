@@ -103,6 +103,8 @@ reloads: {{ app: {{ slots: 1, command: [sh, -c, 'echo >> {log}; until [ -e {go} 
         if texts.contains("1 agents are ahead") && runs() > 0 { Ok(()) } else { Err(texts) }
     });
     assert_eq!(runs(), 1);
+    // The edge that waits takes a new place.
+    assert_eq!(cluster.manager().delete("/v1/kv/remora/reload/?recurse").unwrap().status, 200);
     fs::write(&go, "").unwrap();
     eventually("both have reloaded, and left the queue", TIMEOUT, || {
         let places = cluster.manager().get("/v1/kv/remora/reload/?keys")?;

@@ -183,7 +183,8 @@ impl Slot {
         loop {
             let mut watch = self.cluster.watch([Topic::Prefix(prefix.clone())]);
             let state = self.cluster.snapshot();
-            if self.sees_queue(prefix, &state)? {
+            let sees_queue = self.sees_queue(prefix, &state)?;
+            if sees_queue {
                 let mut ahead = self.ahead(slots, prefix, &state)?;
                 // With policies, the places ahead come together with this one, and need no check.
                 if ahead < slots.count && state.holds_all_keys() {
@@ -199,6 +200,10 @@ impl Slot {
             tokio::select! {
                 () = watch.changed() => {}
                 () = sleep_until(renewal) => {
+                    // An edge with a view cannot tell a place that is late from one that was deleted.
+                    if !sees_queue {
+                        return Err(SlotError::Lost);
+                    }
                     self.renew().await?;
                     renewal = Instant::now() + RENEWAL;
                 }
