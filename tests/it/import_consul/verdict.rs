@@ -234,6 +234,8 @@ fn a_query_gets_consuls_token_again_only_if_consul_alone_changes_it() {
     assert_eq!(consul.put(&path, rotated.to_string()).unwrap().status, 200);
     assert_has(&import(&setup, &["--force"]).unwrap_err(), &["could undo a revocation"]);
     assert_eq!(modified(), narrowed);
+    import(&setup, &["--force", "--with-access"]).unwrap();
+    assert!(modified() > narrowed);
 }
 
 #[test]

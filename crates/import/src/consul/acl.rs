@@ -228,8 +228,10 @@ pub(super) async fn compare(
     for item in copied {
         if origins.is_logged_out(item, &present) {
             report.skip(item.label(), "it has logged out in Remora, or a restore has removed it");
-        } else if !matches!(present.action(item), Action::Keep(_)) {
-            let cause = revocations::find(item, &present, &items, copied, origins, allows);
+            continue;
+        }
+        let cause = revocations::find(item, &present, &items, copied, origins, allows);
+        if cause.is_some() || !matches!(present.action(item), Action::Keep(_)) {
             let cause = cause.unwrap_or(CHANGED);
             let rejection = rejections.get(&(item.kind, item.id.clone()));
             report.differ(item.label(), rejection.map_or(cause, String::as_str));

@@ -10,7 +10,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::client::Consul;
-use super::items::{Item, Kind, Present};
+use super::items::{Action, Item, Kind, Present};
 use super::state_file;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -146,8 +146,12 @@ impl Origins {
     /// Returns whether the copy of Consul's ACL object was edited or replaced in Remora since both
     /// were equal.
     pub(super) fn is_edited(&self, item: &Item, in_remora: &Present<'_>) -> bool {
-        let pair = in_remora.find(item).zip(self.counterparts.get(&name(item)));
-        let Some((old, copy)) = pair else { return false };
+        let Some(old) = in_remora.find(item) else { return false };
+        // The record of 0.4.0 has no counterparts. A difference is then Remora's if Consul's is unchanged.
+        let Some(copy) = self.counterparts.get(&name(item)) else {
+            let differs = !matches!(in_remora.action(item), Action::Keep(_));
+            return item.grants_rights() && self.is_current(item) && differs;
+        };
         // The index of a query is unknown if the import was interrupted right after its write.
         let is_known = item.kind != Kind::Query || copy.modified != 0;
         item.grants_rights() && is_known && old.modified > copy.modified

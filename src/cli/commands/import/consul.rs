@@ -20,7 +20,8 @@ pub(in crate::cli) struct Args {
     /// deleted
     #[arg(long, requires = "force")]
     prune: bool,
-    /// If the record of an earlier import is lost: copy ACLs although that may undo revocations
+    /// Overwrite the tokens of prepared queries, and copy ACLs without the record of an earlier import,
+    /// although that may undo revocations
     #[arg(long)]
     with_access: bool,
     /// Copy no policies, roles, tokens, auth methods or binding rules

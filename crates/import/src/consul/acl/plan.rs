@@ -100,8 +100,10 @@ pub(in crate::consul) async fn plan(
     // An import with `--no-acls` records only queries, which says nothing about the ACLs.
     let is_recorded = origins.has_kind(if has_tokens { Kind::Token } else { Kind::Query });
     let is_record_lost = has_gaps && !is_recorded;
+    // With `--no-acls`, the tokens that would show an earlier import are not read.
+    let may_be_lost = !is_recorded && !has_tokens && target.settings.has_acls;
     // A follower must not stop for a token that an operator has copied by hand.
-    if is_record_lost || has_gaps && !mode.follows() {
+    if is_record_lost || may_be_lost || has_gaps && !mode.follows() {
         planner.check_unrecorded(origins)?;
     }
     obstacles.refusals.extend(names::refusals(&items, &selection));
@@ -164,9 +166,7 @@ impl Planner<'_> {
         match self.present.action(item) {
             // Remora shows no token of a query, so only the record tells which side has changed it.
             Action::Keep(id)
-                if item.lends_token()
-                    && origins.has_changed(item)
-                    && !origins.is_edited(item, &self.present) =>
+                if item.lends_token() && (origins.has_changed(item) || self.mode.is_trusted()) =>
             {
                 Action::Update(id)
             }
@@ -177,7 +177,8 @@ impl Planner<'_> {
     /// Returns why writing the item could undo a revocation in Remora.
     fn find_revocation(&self, item: &Item, origins: &Origins) -> Option<&'static str> {
         let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
-        revocations::find(item, &self.present, self.items, copied, origins, allows)
+        let cause = revocations::find(item, &self.present, self.items, copied, origins, allows);
+        cause.filter(|cause| *cause != revocations::EDITED_QUERY || !self.mode.is_trusted())
     }
 
     fn note(&self, text: &str) {
@@ -201,9 +202,9 @@ impl Planner<'_> {
         let labels: Vec<String> = copied.iter().filter(may_revive).map(Item::label).collect();
         ensure!(
             labels.is_empty() || self.mode.is_trusted(),
-            "nothing was imported: the record of the earlier import is missing, so these may have \
-             been revoked in Remora. Specify the --state of that import, or copy them with \
-             `remora import consul --only-acls --force --with-access`:{}",
+            "nothing was imported: no record of an earlier import tells whether these were revoked \
+             in Remora. Specify the --state of that import, or copy them with --with-access, and \
+             without --follow:{}",
             lines(&labels)
         );
         Ok(())
@@ -331,12 +332,6 @@ impl Planner<'_> {
             let action = self.action(item, origins);
             match &action {
                 Action::Keep(_) => {
-                    if item.lends_token() && origins.has_changed(item) {
-                        self.note(&format!(
-                            "{} keeps its token: both sides have changed it",
-                            item.label()
-                        ));
-                    }
                     origins.set_current(item);
                     unchanged.push(item.kind);
                     continue;

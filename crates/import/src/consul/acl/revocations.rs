@@ -14,6 +14,9 @@ const DELETED: &str = "it was revoked in Remora, or a restore has removed it: de
 const EDITED: &str = "it was changed in Remora, and Consul's version could undo a revocation: \
                       change one of them so that both are equal";
 
+pub(super) const EDITED_QUERY: &str = "it was changed in Remora, and Consul's token could undo a \
+                                       revocation: --force --with-access writes Consul's version";
+
 /// Returns why Consul's item must not be written. `items` are Remora's, and `present` is their index.
 pub(super) fn find(
     item: &Item,
@@ -29,13 +32,15 @@ pub(super) fn find(
     if !origins.is_edited(item, present) {
         return None;
     }
-    let may_undo_edit = match present.action(item) {
+    let action = present.action(item);
+    if item.kind == Kind::Query {
+        // Queries with different tokens look equal.
+        let may_differ = !matches!(action, Action::Keep(_)) || origins.has_changed(item);
+        return may_differ.then_some(EDITED_QUERY);
+    }
+    let may_undo_edit = match action {
         Action::Keep(_) | Action::Create => false,
-        Action::Update(_)
-            if item.kind != Kind::Query && origins.is_only_described(item, present) =>
-        {
-            false
-        }
+        Action::Update(_) if origins.is_only_described(item, present) => false,
         Action::Update(_) | Action::Fill => !gains::narrows(item, present, items, copied, allows),
         // Whatever its rules, it may have a secret that was replaced.
         Action::Replace(_) => true,
@@ -224,6 +229,15 @@ mod tests {
     }
 
     #[test]
+    fn a_record_without_counterparts_shows_an_edit_of_what_consul_has_not_changed() {
+        let mut origins = Origins::default();
+        origins.set_current(&policy("p", APP));
+        for (source, expected) in [(APP, Some(EDITED)), (ALL, None)] {
+            assert_eq!(verdict(&policy("p", source), &[policy("p", ONE)], &origins), expected);
+        }
+    }
+
+    #[test]
     fn a_new_description_holds_up_no_change_in_consul() {
         let policies = [policy("all", ALL), policy("app", APP)];
         let origins = imported(&[token("t", &["app"])]);
@@ -243,9 +257,11 @@ mod tests {
         };
         let origins = imported(&[query("q", "secret")]);
         for (source, own, expected) in [
-            (query("q", "secret"), edited(query("q", "")), Some(EDITED)),
-            (query("q", "secret"), edited(query("renamed", "narrow")), Some(EDITED)),
-            (query("renamed", "secret"), edited(query("q", "narrow")), Some(EDITED)),
+            (query("q", "secret"), edited(query("q", "")), Some(EDITED_QUERY)),
+            (query("q", "secret"), edited(query("renamed", "narrow")), Some(EDITED_QUERY)),
+            (query("renamed", "secret"), edited(query("q", "narrow")), Some(EDITED_QUERY)),
+            (query("q", "rotated"), edited(query("q", "narrow")), Some(EDITED_QUERY)),
+            (query("q", "secret"), edited(query("q", "narrow")), None),
             (query("renamed", "secret"), query("q", "secret"), None),
             (query("q", ""), edited(query("q", "narrow")), None),
         ] {

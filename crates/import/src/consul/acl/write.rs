@@ -26,6 +26,10 @@ pub(in crate::consul) async fn apply(
             Action::Replace(_) => origins.set_withdrawn(item),
             _ => origins.set_outdated(item),
         }
+        // If this run is interrupted, its own write must not pass for an edit.
+        if item.kind == Kind::Query {
+            origins.set_counterpart(item, &item.id, 0);
+        }
     }
     plan.deletions.iter().for_each(|item| origins.set_withdrawn(item));
     origins.save()?;
