@@ -90,7 +90,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
         );
         return if args.dry_run { Ok(()) } else { Err(why.into()) };
     }
-    check_edited_config(&dir, &plan)?;
+    check_edited_config(&dir, &plan, &config)?;
     claim_dir(&dir, &plan)?;
 
     for change in &changes {
@@ -117,7 +117,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     }
     write(&dir, CLUSTER_ID, format!("{}\n", status.cluster_id))?;
     write(&dir, DIRECTORIES, plan.directories.iter().cloned().collect::<String>())?;
-    write_config(&dir, &config, &plan)?;
+    write_config(&dir, &config)?;
     output::print(&format!(
         "wrote {}. Install it on each host of the app:\n{}",
         dir.display(),
@@ -234,27 +234,15 @@ impl<'a> PolicyChange<'a> {
 }
 
 /// Writes the config, but beside one that a user has edited.
-fn write_config(dir: &Path, config: &str, plan: &Plan) -> anyhow::Result<()> {
+fn write_config(dir: &Path, config: &str) -> anyhow::Result<()> {
     let path = dir.join(CONFIG);
     let old = read_if_present(&path)?.unwrap_or_else(|| with_checksum(""));
     let new = with_checksum(config);
     if !is_edited(&old) {
         return write(dir, CONFIG, new);
     }
-    // With the same checksum, the edits were made to this very config.
-    if new.lines().next() != old.lines().next() {
+    if !is_edit_of(&old, config) {
         write(dir, "remora.yaml.new", new)?;
-        // The installer refuses an invalid config.
-        let edited =
-            remora_config::parse(&path, &old).map(|file| file.templates).unwrap_or_default();
-        if let Some(file) = plan.find_wider_access(&edited) {
-            bail!(
-                "{0} was edited, and lets others read {1} than --group and --mode do: merge {0}.new \
-                 into it, with its first line",
-                path.display(),
-                file.display()
-            );
-        }
         note!(
             "remora: warning: {0} was edited and is unchanged: merge {0}.new into it",
             path.display()
@@ -264,7 +252,7 @@ fn write_config(dir: &Path, config: &str, plan: &Plan) -> anyhow::Result<()> {
 }
 
 /// An edited config is kept, so it may lack the group and mode of the new one, or write further files.
-fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
+fn check_edited_config(dir: &Path, plan: &Plan, planned: &str) -> anyhow::Result<()> {
     let path = dir.join(CONFIG);
     let Some(text) = read_if_present(&path)?.filter(|text| is_edited(text)) else { return Ok(()) };
     // The installer refuses an invalid config.
@@ -279,7 +267,24 @@ fn check_edited_config(dir: &Path, plan: &Plan) -> anyhow::Result<()> {
             file.display()
         );
     }
+    // An edit of the planned config is deliberate.
+    if !is_edit_of(&text, planned)
+        && let Some(file) = plan.find_wider_access(&config.templates)
+    {
+        write(dir, "remora.yaml.new", with_checksum(planned))?;
+        bail!(
+            "{0} was edited, and lets others read {1} than --group and --mode do: merge {0}.new into \
+             it, with its first line",
+            path.display(),
+            file.display()
+        );
+    }
     Ok(())
+}
+
+/// Returns whether a config has begun as the generated one, whose checksum is in its first line.
+fn is_edit_of(config: &str, generated: &str) -> bool {
+    config.lines().next() == with_checksum(generated).lines().next()
 }
 
 fn is_edited(config: &str) -> bool {
