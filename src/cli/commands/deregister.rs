@@ -100,7 +100,7 @@ async fn deregister(api: &Client, id: &str, any_node: bool) -> Result<Option<Str
     let instances = local_catalog::instances(api).await;
     let checks = local_catalog::count_checks(api, id).await;
     let delivery = api.deregister_service(id).await.map_err(|error| explain(error, id))?;
-    if !is_delivered(api, delivery).await? {
+    if !is_delivered(api, delivery).await {
         return Ok(None);
     }
     let detail = match &location {

@@ -13,7 +13,7 @@ use crate::cli::console::advice::AgentFlags;
 use crate::cli::console::output::{self, CommonArgs};
 use crate::cli::console::visibility;
 use crate::cli::local_catalog::{self, Location};
-use crate::cli::pending::is_delivered;
+use crate::cli::pending::{is_accepted, is_delivered};
 use crate::cli::{CliError, Result};
 
 #[derive(clap::Args)]
@@ -130,8 +130,9 @@ fn on_other_node(id: &str, node: &str) -> CliError {
 async fn switch(api: &Client, node: &str, args: &Args) -> Result {
     let switched = api.set_maintenance(args.service.as_deref(), args.enable, &args.reason).await;
     let error = match switched {
-        Ok(delivery) if is_delivered(api, delivery).await? => return Ok(()),
+        Ok(delivery) if args.enable && is_delivered(api, delivery).await => return Ok(()),
         Ok(_) if args.enable => return Err(CliError::pending("the maintenance")),
+        Ok(delivery) if is_accepted(api, delivery).await? => return Ok(()),
         Ok(_) => return Err(CliError::pending("the end of the maintenance")),
         Err(error) => error,
     };

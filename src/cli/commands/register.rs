@@ -12,7 +12,7 @@ use remora_text::{printable, shell};
 
 use crate::cli::console::input::read_file;
 use crate::cli::console::output::{self, CommonArgs};
-use crate::cli::pending::is_delivered;
+use crate::cli::pending::is_accepted;
 use crate::cli::{CliError, Result, local_catalog};
 use service_flags::ServiceFlags;
 
@@ -70,7 +70,7 @@ pub(super) async fn run(args: &Args) -> Result {
         };
         // One wait in vain is enough, however many definitions follow.
         let has_waited = !pending.is_empty() && delivery == Delivery::Pending;
-        if has_waited || !is_delivered(&api, delivery).await? {
+        if has_waited || !is_accepted(&api, delivery).await? {
             pending.push(printable(id));
         } else if !args.common.output.json {
             output::print(&success_message(&api, definition, &existing).await)?;

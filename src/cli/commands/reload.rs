@@ -27,7 +27,7 @@ pub(super) async fn run(args: &Args) -> Result {
     }
     let api = args.api.open()?;
     let before = local_catalog::instances(&api).await;
-    let is_done = is_delivered(&api, api.reload().await?).await?;
+    let is_done = is_delivered(&api, api.reload().await?).await;
     let status = api.status().await?;
     let mut report = "reloaded".to_owned();
     if is_done && let Some((before, after)) = before.zip(local_catalog::instances(&api).await) {
