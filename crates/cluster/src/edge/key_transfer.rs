@@ -20,14 +20,19 @@ use remora_state::State;
 
 use super::selector::Contact;
 use super::source_search::{Offer, SourceError, Sources, next_frame};
-use crate::replication::apply_stream::{StreamApplier, StreamError};
-use crate::replication::source_selection::{Fitness, fitness};
+use crate::replication::apply_stream::StreamApplier;
 
 /// How much longer than any other stream this one may be silent. A source gives up after 10 s.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A stream of the whole state that can replace the stream of the catalog, and what it has brought.
-pub type Fetched = (Offer, StreamApplier);
+/// How a transfer has ended, if it has not failed.
+pub enum Fetched {
+    /// This stream of the whole state can replace the stream of the catalog.
+    All(Box<Offer>, StreamApplier),
+    /// The snapshot is complete, but the catalog comes from another source by now, which the first one
+    /// may never catch up with. A transfer from the current source continues with this applier.
+    Snapshot(StreamApplier),
+}
 
 /// A transfer in progress.
 pub struct KeyTransfer {
@@ -73,18 +78,20 @@ async fn fetch(
     let opened = sources.streams.open_stream(source.addr, RpcChannel::Replication, request);
     let mut stream = opened.await?;
     let mut status = sources.read_status(&mut stream).await?;
-    while !includes(applier.state(), &sources.replica.snapshot()) {
-        // The catalog has moved on at another source, and this one will not catch up with it.
-        if applier.state().is_bootstrapped()
-            && fitness(&status) == Fitness::Leaderless
-            && status.applied <= applier.state().applied()
-        {
-            return Err(StreamError::Behind(status.applied.index).into());
+    let is_former =
+        || sources.selector.upstream.borrow().as_ref().is_some_and(|now| now.addr != source.addr);
+    applier.begin();
+    loop {
+        if applier.state().is_bootstrapped() && is_former() {
+            return Ok(Fetched::Snapshot(applier));
+        }
+        if includes(applier.state(), &sources.replica.snapshot()) {
+            let offer = Offer { source, stream, status, connect_time };
+            return Ok(Fetched::All(Box::new(offer), applier));
         }
         let frame = next_frame_patiently(&mut stream, applier.silence(), &is_stalled).await?;
         status = applier.take(frame)?.unwrap_or(status);
     }
-    Ok((Offer { source, stream, status, connect_time }, applier))
 }
 
 async fn next_frame_patiently(

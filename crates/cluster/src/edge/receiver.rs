@@ -163,6 +163,8 @@ impl ReplicationReceiver {
         }
         self.record_status(&mut session, status);
         let mut better_source = pin!(review.until_better_source());
+        let start_transfer =
+            |applier| KeyTransfer::start(sources.clone(), source, connect_time, applier);
         let ended = loop {
             if self.applier.state().applied().index >= begun_at {
                 replica.end_catch_up();
@@ -175,9 +177,7 @@ impl ReplicationReceiver {
                 *transfer = None;
             }
             if self.applier.has_catalog_first() && transfer.is_none() {
-                let applier = self.applier.for_keys();
-                *transfer =
-                    Some(KeyTransfer::start(sources.clone(), source, connect_time, applier));
+                *transfer = Some(start_transfer(self.applier.for_keys()));
             }
             let finished = OptionFuture::from(transfer.as_mut().map(KeyTransfer::finish));
             tokio::select! {
@@ -190,11 +190,15 @@ impl ReplicationReceiver {
                 better = &mut better_source => break Ok(better),
                 Some(fetched) = finished => {
                     let is_own = transfer.take().is_some_and(|it| it.source == source.addr);
-                    match fetched.and_then(|fetched| self.take_over(fetched)) {
-                        Ok(offer) => {
+                    match fetched {
+                        Ok(Fetched::All(offer, applier)) => {
+                            if let Err(error) = self.applier.take_over(applier.state().clone()) {
+                                break Err(error.into());
+                            }
                             replica.end_catch_up();
-                            return Some(offer);
+                            return Some(*offer);
                         }
+                        Ok(Fetched::Snapshot(applier)) => *transfer = Some(start_transfer(applier)),
                         Err(error) if is_own => break Err(error),
                         // The next turn asks the current source.
                         Err(error) => tracing::debug!(%error, "a former source has not sent the keys"),
@@ -220,12 +224,6 @@ impl ReplicationReceiver {
                 None
             }
         }
-    }
-
-    /// Installs the keys, and returns the stream that has brought them.
-    fn take_over(&mut self, (offer, applier): Fetched) -> Result<Offer, SourceError> {
-        self.applier.take_over(applier.state().clone())?;
-        Ok(offer)
     }
 
     fn record_switch(&mut self, source: SocketAddr, successor: SocketAddr, reason: Reason) {

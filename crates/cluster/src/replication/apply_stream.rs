@@ -265,8 +265,8 @@ impl StreamApplier {
 
     /// Installs the state of an applier from [`StreamApplier::for_keys`], whose stream comes next.
     pub fn take_over(&mut self, state: State) -> Result<(), StreamError> {
-        let was_catalog_first = std::mem::take(&mut self.is_catalog_first);
-        self.install(state).inspect_err(|_| self.is_catalog_first = was_catalog_first)
+        self.is_catalog_first = false;
+        self.install(state)
     }
 
     /// Returns the size in bytes of what the stream has replicated. The keys of a view are

@@ -214,6 +214,29 @@ async fn the_key_transfer_outlasts_a_break_of_the_link_but_not_its_source() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_snapshot_of_a_former_source_is_continued_at_the_current_one() {
+    let (world, network) = World::with_test_network();
+    let servers = world.servers(3).await;
+    let leader = servers.iter().find(|it| it.leads()).unwrap();
+    let source = servers.iter().find(|it| !it.leads()).unwrap();
+    put_large_keys(source, 16).await;
+    for server in &servers {
+        network.throttle(server.name(), "e1", 125_000);
+    }
+    let edge = Agent::start(world.edge("e1", &[source.addr()])).await;
+    until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+    // 4 MiB take 34 s, so the keys cannot be sent twice within this test.
+    sleep(Duration::from_secs(15)).await;
+    for other in servers.iter().filter(|it| it.name() != source.name()) {
+        network.cut_both_ways(source.name(), other.name());
+    }
+    register(leader, "db").await;
+    sleep(Duration::from_secs(25)).await;
+    assert!(lists(&edge, "db") && edge.has("large/15"));
+    assert_ne!(edge.cluster.cluster_status().upstream, Some(source.addr()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn keys_in_use_cross_a_slow_link_once_while_more_subscriptions_begin() {
     let (world, network) = World::with_test_network();
     let server = world.servers(1).await.remove(0);
