@@ -90,6 +90,11 @@ impl Tunnel {
         Err(ForwardError::unreachable())
     }
 
+    /// Returns whether the connection is open, or opens at the first attempt.
+    pub async fn connects(self: &Arc<Self>) -> bool {
+        !self.context.shutdown.has_begun() && self.sender().await.is_some()
+    }
+
     /// Returns the sending side, or `None` if connecting fails. Callers share one attempt.
     async fn sender(self: &Arc<Self>) -> Option<TunnelSender> {
         let must_connect = self.current.send_if_modified(|current| {
