@@ -59,12 +59,12 @@ impl Exchange<'_> {
 
     fn is_response_due(&self, attempt: &Attempt, arrived: Instant) -> bool {
         // A watch may get its headers only with its first event. A client that expects an answer
-        // says so with a deadline. Without one, the instance's other calls show that it hangs.
+        // says so with a deadline. Without one, its peers or its check must show that the instance hangs.
         if self.request.client.is_grpc {
             let silence = &attempt.picked.target.load.silence;
             return grpc::is_past_deadline(&self.request.head, arrived.elapsed())
                 || silence.is_suspect()
-                || silence.is_queued(attempt.picked.at);
+                || silence.is_check_silent() && silence.is_queued(attempt.picked.at);
         }
         self.body.is_read || attempt.upload.waits_for_receiver || self.awaits_continue(attempt)
     }

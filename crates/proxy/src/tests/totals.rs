@@ -165,6 +165,20 @@ async fn a_cancelled_grpc_call_has_failed_only_at_its_deadline() {
 }
 
 #[tokio::test]
+async fn cancelled_grpc_watches_without_an_event_have_not_failed() {
+    let mut scene = Scene::new(http_config(), (Http2, Http2), ALONE).await;
+    let mut calls = Vec::new();
+    for _ in 0..6 {
+        let (client, call) = scene.send(GRPC_CALL).await;
+        skip(Duration::from_secs(1)).await;
+        client.link.reset(Reason::CANCEL);
+        scene.harness.wait_until_inactive().await;
+        calls.push(call);
+    }
+    assert_eq!(final_counts(&scene.harness).await, (6, 0));
+}
+
+#[tokio::test]
 async fn a_client_that_leaves_a_stalled_body_has_failed_only_if_its_length_is_known() {
     for wire in WIRES {
         for (head, errors) in [("200\ncontent-length: 8", 1), ("200", 0)] {
