@@ -39,8 +39,8 @@ pub struct Catalog {
     pub changed: Option<BTreeMap<Folded, Vec<Arc<str>>>>,
     /// Only changes follow, so the outputs of checks are not sent again.
     pub has_cursor: bool,
-    /// The response says that it omits rows which the token may not read.
-    pub is_filtered: bool,
+    /// The response may omit rows which the token may not read.
+    pub may_be_filtered: bool,
     /// What is missing, and why.
     pub omission: Option<String>,
     pub denial: Option<Denial>,

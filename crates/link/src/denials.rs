@@ -47,8 +47,14 @@ struct Denied {
 
 impl Denials {
     /// Continues the denials of a stored link, so that no election renews their `max_stale`.
-    pub fn resume(row: &LinkRow) -> Denials {
-        let inherited = row.denied_services().map(|ages| BTreeMap::clone(ages)).unwrap_or_default();
+    pub fn resume(row: &LinkRow, config: &LinkConfig) -> Denials {
+        let Some(ages) = row.denied_services() else { return Denials::default() };
+        let mut inherited = BTreeMap::clone(ages);
+        if let (Some(listed), Some(available)) = (&config.services, &row.services) {
+            // A denial that has outlasted its instances shows only in that the row lacks the service.
+            let expired = listed.difference(available);
+            inherited.extend(expired.map(|name| (name.clone(), config.max_stale)));
+        }
         Denials { inherited, ..Denials::default() }
     }
 
@@ -69,7 +75,7 @@ impl Denials {
             return missing;
         }
         // A response with only the changes does not say whether it omits anything.
-        let may_hide_nodes = catalog.is_filtered || catalog.changed.is_some();
+        let may_hide_nodes = catalog.may_be_filtered || catalog.changed.is_some();
         for spelling in &config.spellings {
             let name = Folded::of(spelling);
             let denied = self.denied.get(&name);

@@ -137,12 +137,13 @@ impl Reader<'_> {
                 response.number(CURSOR_HEADER).filter(|_| losses.allows_cursor(Instant::now()));
             transfer = response.transfer;
             let origin = response.number(CLUSTER_HEADER).map(|id| id.to_string());
-            let is_filtered = is_filtered(&response);
+            // Only a Remora is certain to say so.
+            let may_be_filtered = origin.is_none() || is_filtered(&response);
             let begun = Instant::now();
             let catalog = self.decode(response, origin.as_deref()).await;
             let decoding = begun.elapsed() * PAUSE_FACTOR;
             *pause = (transfer.min(MAX_TRANSFER_PAUSE) + decoding).max(MIN_PAUSE);
-            let mut catalog = Catalog { has_cursor: next.is_some(), is_filtered, ..catalog? };
+            let mut catalog = Catalog { has_cursor: next.is_some(), may_be_filtered, ..catalog? };
             if catalog.changed.is_some() && cursor.is_none() {
                 let text = "the response has only changes, but none were requested";
                 return Err(error(Invalid, text));

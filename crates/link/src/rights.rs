@@ -3,15 +3,17 @@
 //! A catalog omits what the token may not read. Consul before 1.11 does not say so, and no header says
 //! which rows are missing. So only further questions tell a denied service from one without instances.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use http::StatusCode;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
+use remora_model::Folded;
 use remora_state::LinkError;
 
 use crate::request::{self, Response};
@@ -23,6 +25,8 @@ const MAX_QUESTIONS: usize = 64;
 const MAX_LOOKUPS: usize = 16;
 /// Consul repeats each question in its response.
 const MAX_RESPONSE: usize = 128 * 1024;
+/// The names and tags of all services. This has room for tens of thousands.
+const MAX_SERVICE_LIST: usize = 4 * 1024 * 1024;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const FILTERED: &str = "x-consul-results-filtered-by-acls";
 const ACLS_DISABLED: &str = "ACL support disabled";
@@ -87,8 +91,13 @@ pub async fn find_denied(
             Item::NodesOf(service) => unnamed.push((item, &**service)),
         }
     }
+    if !is_remora && !unnamed.is_empty() {
+        let registered = list_services(config, server).await?;
+        unnamed.retain(|(_, service)| registered.contains(&Folded::new(service)));
+    }
     for batch in unnamed.chunks(MAX_LOOKUPS) {
-        let lookups = batch.iter().map(|(_, service)| hides_instances(config, server, service));
+        let lookups =
+            batch.iter().map(|(_, name)| hides_instances(config, server, is_remora, name));
         for ((item, _), is_hidden) in batch.iter().zip(try_join_all(lookups).await?) {
             if is_hidden {
                 denied.insert(Item::clone(item));
@@ -111,16 +120,34 @@ pub fn is_filtered(response: &Response) -> bool {
     response.head.headers.get(FILTERED).is_some_and(|value| value == "true")
 }
 
-/// Returns whether the server says that it omits instances of the service.
+/// Returns the services that have instances. Consul also lists those whose nodes the token may not read.
+async fn list_services(
+    config: &LinkConfig,
+    server: &dyn RemoteServer,
+) -> Result<BTreeSet<Folded>, LinkError> {
+    let response =
+        request::get_any(config, server, "/v1/catalog/services?consistent", TIMEOUT).await?;
+    check_available(&response)?;
+    let body = response.plain(MAX_SERVICE_LIST).unwrap_or_default();
+    let services: BTreeMap<String, IgnoredAny> = serde_json::from_slice(&body).unwrap_or_default();
+    Ok(services.keys().map(|name| Folded::new(name)).collect())
+}
+
+/// Returns whether the server omits instances of the service. Consul is asked only for a service that
+/// it has listed, so an empty response proves that.
 async fn hides_instances(
     config: &LinkConfig,
     server: &dyn RemoteServer,
+    is_remora: bool,
     service: &str,
 ) -> Result<bool, LinkError> {
-    let target = format!("/v1/catalog/service/{service}?stale");
+    let target = format!("/v1/catalog/service/{service}?consistent");
     let response = request::get_any(config, server, &target, TIMEOUT).await?;
     check_available(&response)?;
-    Ok(is_filtered(&response))
+    if is_remora {
+        return Ok(is_filtered(&response));
+    }
+    Ok(response.plain(MAX_RESPONSE).is_ok_and(|body| body.trim_ascii() == b"[]"))
 }
 
 /// Fails if the status is that of an outage, after which the question will get an answer.

@@ -151,7 +151,7 @@ async fn replicate(
     let stored = || writer.cluster.snapshot().link_catalog(&writer.name);
     let reader = Reader { link, observed, stored: &stored, turn, status_board };
     let row = writer.cluster.snapshot().link(&writer.name).cloned();
-    let denials = row.as_deref().map(Denials::resume).unwrap_or_default();
+    let denials = row.map(|row| Denials::resume(&row, &link.config)).unwrap_or_default();
     tokio::join!(reader.run(denials), writer.run(&configured, observed));
 }
 

@@ -14,6 +14,14 @@ fn share(manager: &Client, policy: &str, services: &[&str]) {
     put(manager, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "link", "Rules": rules }));
 }
 
+/// Lets the policy `link` read everything but one node.
+fn deny_node(manager: &Client, policy: &str, node: &str) {
+    let rules = format!(
+        r#"{NODES} node "{node}" {{ policy = "deny" }} service_prefix "" {{ policy = "read" }}"#
+    );
+    put(manager, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "link", "Rules": rules }));
+}
+
 /// Registers `web` and `db` on one node. Returns the id of a policy that reads both, and its token.
 fn prepare_remote(manager: &Client) -> (String, String) {
     for service in ["web", "db"] {
@@ -122,18 +130,32 @@ fn a_link_without_services_reports_a_withdrawn_service_until_max_stale() {
 fn a_service_that_moves_to_a_denied_node_is_never_empty() {
     let (remote, manager) = secured_remote();
     let (policy, token) = prepare_remote(&manager);
-    let rules = format!(
-        r#"{NODES} node "hidden" {{ policy = "deny" }} service_prefix "" {{ policy = "read" }}"#
+    deny_node(&manager, &policy, "hidden");
+    check_move_to_denied_node(
+        &manager,
+        &start_linked(&remote, &token, "services: [web, db]"),
+        "dc2",
     );
-    put(&manager, &format!("/v1/acl/policy/{policy}"), json!({ "Name": "link", "Rules": rules }));
-    let local = start_linked(&remote, &token, "services: [web, db]");
+}
+
+#[test]
+#[ignore = "needs Consul"]
+fn a_service_that_moves_to_a_node_that_consul_filters_is_never_empty() {
+    let consul = Setup::new();
+    let _process = consul.start_consul();
+    let (policy, token) = prepare_remote(&consul.consul);
+    deny_node(&consul.consul, &policy, "hidden");
+    check_move_to_denied_node(&consul.consul, &start_linked_to_consul(&consul, &token), "dc1");
+}
+
+fn check_move_to_denied_node(manager: &Client, local: &Agent, datacenter: &str) {
     let client = local.client();
-    let count = |service: &str| count_instances(&client, service, "dc2");
+    let count = |service: &str| count_instances(&client, service, datacenter);
     wait_until("both services", || count("web") == Some(1) && count("db") == Some(1));
 
-    register(&manager, "hidden", "10.0.0.3", "db", "passing");
+    register(manager, "hidden", "10.0.0.3", "db", "passing");
     for service in ["db", "web"] {
-        put(&manager, "/v1/catalog/deregister", json!({ "Node": "vm", "ServiceID": service }));
+        put(manager, "/v1/catalog/deregister", json!({ "Node": "vm", "ServiceID": service }));
     }
     wait_until("the failing lookup", || {
         let instances = count("db");
@@ -147,11 +169,7 @@ fn a_service_that_moves_to_a_denied_node_is_never_empty() {
 fn a_service_on_denied_nodes_is_not_absent_for_a_new_link() {
     let (remote, manager) = secured_remote();
     let (policy, token) = prepare_remote(&manager);
-    let rules = format!(
-        r#"{NODES} node "vm" {{ policy = "deny" }} service_prefix "" {{ policy = "read" }}"#
-    );
-    let rules = json!({ "Name": "link", "Rules": rules });
-    put(&manager, &format!("/v1/acl/policy/{policy}"), rules);
+    deny_node(&manager, &policy, "vm");
     let file = remote.path("link-token");
     fs::write(&file, token).unwrap();
     let settings = format!("services: [db, empty], token_file: {}", file.display());
@@ -175,6 +193,11 @@ fn a_service_that_consul_filters_is_not_absent() {
     let consul = Setup::new();
     let _process = consul.start_consul();
     let (policy, token) = prepare_remote(&consul.consul);
+    check_denials(&consul.consul, &policy, &start_linked_to_consul(&consul, &token), "dc1");
+}
+
+/// Starts a server whose link has the token, and lists `web` and `db`.
+fn start_linked_to_consul(consul: &Setup, token: &str) -> Agent {
     let file = |name| consul.dir.path().join(name);
     fs::write(file("link-token"), token).unwrap();
     let link = json!({
@@ -184,6 +207,5 @@ fn a_service_that_consul_filters_is_not_absent() {
         "services": ["web", "db"],
     });
     let settings = format!("datacenter: east\ndatacenters: {}", json!({ "dc1": link }));
-    let local = Agent::start(AgentSpec::server("local").with(&settings));
-    check_denials(&consul.consul, &policy, &local, "dc1");
+    Agent::start(AgentSpec::server("local").with(&settings))
 }

@@ -68,7 +68,7 @@ impl Replica {
     /// Stores a response, and returns its catalog unless a whole one is needed.
     fn receive(&mut self, response: &Value, lacking: &[Item]) -> Option<Catalog> {
         let mut remote = catalog(response, &self.config);
-        remote.is_filtered = remote.changed.is_none() && !lacking.is_empty();
+        remote.may_be_filtered = remote.changed.is_none() && !lacking.is_empty();
         let stored = self.state.link_catalog("dc2");
         let missing = self.denials.find_missing(&self.config, &stored, &remote);
         let lacking = lacking.iter().cloned().collect();
@@ -205,7 +205,7 @@ fn a_denied_service_is_stale_and_ages_across_an_election() {
     let ages = [Some("db"), Some("web")].map(|service| row.age_of(service).unwrap().as_secs());
     assert_eq!(ages, [45, 5]);
 
-    replica.denials = Denials::resume(&row);
+    replica.denials = Denials::resume(&row, &replica.config);
     let presumed = replica.denials.lacking(&replica.find_missing(&web));
     assert_eq!(presumed, denied_service("db").into(), "if the new leader gets no answer");
     for (seconds, expected) in [(0, 1), (19, 1), (1, 0)] {
@@ -311,6 +311,19 @@ fn row_listing(names: Option<&[&str]>) -> LinkRow {
     let services = names.map(|names| Arc::new(names.iter().copied().map(Folded::new).collect()));
     let (max_stale, freshness) = (Duration::MAX, Freshness::Current);
     LinkRow { position: 0, services, max_stale, freshness, error: None }
+}
+
+#[test]
+fn a_new_leader_presumes_that_an_expired_denial_continues() {
+    let mut replica = Replica::new();
+    let missing = replica.find_missing(&whole(&[instance("web", 1)]));
+    let denied = request::error(LinkErrorKind::Denied(Arc::default()), "");
+    // Without a denial, the row lacks the service because the config has just gained it.
+    for (error, expected) in [(Some(denied), &denied_service("DB")[..]), (None, &[])] {
+        let row = LinkRow { error, ..row_listing(Some(&["web"])) };
+        replica.denials = Denials::resume(&row, &replica.config);
+        assert_eq!(Vec::from_iter(replica.denials.lacking(&missing)), expected);
+    }
 }
 
 #[test]
