@@ -22,7 +22,7 @@ use super::pending_reload::PendingReload;
 use super::progress::{Obstacle, Outdated, Progress};
 use super::reload_action::{self, Occasion, PidFileHistory};
 use super::reload_schedule::ReloadSchedule;
-use super::reload_slots::{self, Slot, SlotError};
+use super::reload_slots::{self, Slot, SlotError, Wait};
 
 /// Delay of a reload that several files share, so that files which change together need one run.
 /// The delay repeats while any of these files is about to be written.
@@ -379,9 +379,12 @@ impl ReloadTask {
         }
         self.reload.settled().await;
         let Some(slots) = &self.reload.spec.slots else { return Some(Ok(None)) };
-        let waiting = |ahead| {
-            let text = format!("waiting for a slot of {:?}: {ahead} agents are ahead", slots.lock);
-            self.report(Level::Ok, text);
+        let waiting = |wait| {
+            let (level, reason) = match wait {
+                Wait::Behind(ahead) => (Level::Ok, format!("{ahead} agents are ahead")),
+                Wait::OverdueQueue => (Level::Warning, "its queue has not arrived yet".to_owned()),
+            };
+            self.report(level, format!("waiting for a slot of {:?}: {reason}", slots.lock));
         };
         tokio::select! {
             slot = reload_slots::acquire(&self.cluster, slots, waiting) => Some(slot),

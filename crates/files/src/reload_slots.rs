@@ -69,23 +69,29 @@ impl SlotError {
     }
 }
 
+/// What an agent without a slot is waiting for.
+pub(super) enum Wait {
+    /// This many agents are ahead in the queue.
+    Behind(usize),
+    /// The keys of the queue have not arrived within `CLUSTER_TIMEOUT`, although the cluster works.
+    OverdueQueue,
+}
+
 /// Waits for a slot. Returns `None` if the cluster cannot give any, and an error if it denies one.
-/// Calls `waiting` with the number of agents that are ahead.
 pub(super) async fn acquire(
     cluster: &Cluster,
     slots: &Slots,
-    waiting: impl Fn(usize),
+    waiting: impl Fn(Wait),
 ) -> Result<Option<Slot>, SlotError> {
     let prefix = Key::from([slots.lock.as_bytes(), b"/"].concat());
     // An edge with a view receives the keys of the queue for as long as it has this subscription.
-    let mut queue = cluster.watch([Topic::Prefix(prefix.clone())]);
+    let _subscription = cluster.watch([Topic::Prefix(prefix.clone())]);
     let mut lost_since = None;
     loop {
         // An agent that cannot see the queue would reach its front unawares, and hold up all others.
-        let held = cluster.snapshot().holds_range(&KeyRange::prefix(&prefix));
-        if matches!(held, Err(NotHeld::Pending(_))) && cluster.cluster_status().leader.is_some() {
-            let _ = timeout(RETRY, queue.changed()).await;
-            continue;
+        if !await_queue(cluster, &prefix, &waiting).await {
+            tracing::warn!(lock = slots.lock, "reloading without a slot: there is no leader");
+            return Ok(None);
         }
         let slot = Slot::new(cluster, slots);
         let error = match slot.enter(slots).await {
@@ -115,6 +121,27 @@ pub(super) async fn acquire(
         tracing::debug!(lock = slots.lock, error, "cannot get a slot for a reload yet");
         sleep(RETRY).await;
     }
+}
+
+/// Waits until the keys of the queue are no longer on their way to this agent. Returns false if it has
+/// had no leader for `CLUSTER_TIMEOUT` meanwhile.
+async fn await_queue(cluster: &Cluster, prefix: &Key, waiting: &impl Fn(Wait)) -> bool {
+    let mut queue = cluster.watch([Topic::Prefix(prefix.clone())]);
+    let range = KeyRange::prefix(prefix);
+    let begun = Instant::now();
+    let mut last_contact = begun;
+    while matches!(cluster.snapshot().holds_range(&range), Err(NotHeld::Pending(_))) {
+        if cluster.cluster_status().leader.is_some() {
+            last_contact = Instant::now();
+        } else if last_contact.elapsed() >= CLUSTER_TIMEOUT {
+            return false;
+        }
+        if begun.elapsed() >= CLUSTER_TIMEOUT {
+            waiting(Wait::OverdueQueue);
+        }
+        let _ = timeout(RETRY, queue.changed()).await;
+    }
+    true
 }
 
 fn check_outcome(outcome: Outcome) -> Result<(), SlotError> {
@@ -177,7 +204,7 @@ impl Slot {
         &self,
         slots: &Slots,
         prefix: &Key,
-        waiting: &impl Fn(usize),
+        waiting: &impl Fn(Wait),
     ) -> Result<(), SlotError> {
         let mut renewal = Instant::now() + RENEWAL;
         loop {
@@ -195,7 +222,7 @@ impl Slot {
                 if ahead < slots.count {
                     return Ok(());
                 }
-                waiting(ahead);
+                waiting(Wait::Behind(ahead));
             }
             tokio::select! {
                 () = watch.changed() => {}
