@@ -82,15 +82,18 @@ async fn fetch(
         || sources.selector.upstream.borrow().as_ref().is_some_and(|now| now.addr != source.addr);
     applier.begin();
     loop {
-        if applier.state().is_bootstrapped() && is_former() {
-            return Ok(Fetched::Snapshot(applier));
-        }
-        if includes(applier.state(), &sources.replica.snapshot()) {
+        if !is_former() && includes(applier.state(), &sources.replica.snapshot()) {
             let offer = Offer { source, stream, status, connect_time };
             return Ok(Fetched::All(Box::new(offer), applier));
         }
         let frame = next_frame_patiently(&mut stream, applier.silence(), &is_stalled).await?;
-        status = applier.take(frame)?.unwrap_or(status);
+        let Some(heartbeat) = applier.take(frame)? else { continue };
+        status = heartbeat;
+        // Only the former source has the changes since its snapshot for certain, so take them all.
+        let state = applier.state();
+        if is_former() && state.is_bootstrapped() && state.applied() >= status.applied {
+            return Ok(Fetched::Snapshot(applier));
+        }
     }
 }
 
