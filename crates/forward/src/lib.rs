@@ -193,9 +193,11 @@ impl Forwarder {
             let tunnel = match lifetime {
                 Lifetime::Short => &self.short,
                 Lifetime::Long => &self.long,
-                Lifetime::Renewal if self.renewals.connects().await => &self.renewals,
                 // On a congested link, open connections may work although no new one opens in time.
-                Lifetime::Renewal => &self.short,
+                Lifetime::Renewal if !self.renewals.connects().await && self.short.is_open() => {
+                    &self.short
+                }
+                Lifetime::Renewal => &self.renewals,
             };
             let deadline = Instant::now() + server_timeout;
             let mut response = tunnel.send(|| to_http2(request()), deadline).await?;

@@ -90,6 +90,10 @@ impl Tunnel {
         Err(ForwardError::unreachable())
     }
 
+    pub fn is_open(&self) -> bool {
+        matches!(*self.current.borrow(), Current::Open(_))
+    }
+
     /// Returns whether the connection is open, or opens at the first attempt.
     pub async fn connects(self: &Arc<Self>) -> bool {
         !self.context.shutdown.has_begun() && self.sender().await.is_some()
