@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Frames of at least this size are kept as they are. A copy would only add to the peak of memory.
-const MIN_KEPT: usize = 1024;
+/// Frames of at least this size are kept as they are. A frame keeps the connection's whole read buffer of
+/// up to 16 KiB alive, so smaller ones are copied.
+const MIN_KEPT: usize = 8 * 1024;
 /// The most that smaller frames are joined to: HTTP/2's default size of a frame.
 const MAX_JOINED: usize = 16 * 1024;
 
