@@ -229,7 +229,7 @@ fn a_query_gets_consuls_token_again_only_if_consul_alone_changes_it() {
     rotated["Token"] = create_token(&setup, json!({})).into();
     assert_eq!(remora.put(&path, rotated.to_string()).unwrap().status, 200);
     let narrowed = modified();
-    import(&setup, &["--force"]).unwrap();
+    import(&setup, &["--force", "--with-access"]).unwrap();
     rotated["DNS"] = json!({ "TTL": "5s" });
     assert_eq!(consul.put(&path, rotated.to_string()).unwrap().status, 200);
     assert_has(&import(&setup, &["--force"]).unwrap_err(), &["could undo a revocation"]);

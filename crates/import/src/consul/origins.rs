@@ -147,10 +147,10 @@ impl Origins {
     /// were equal.
     pub(super) fn is_edited(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         let Some(old) = in_remora.find(item) else { return false };
-        // The record of 0.4.0 has no counterparts. A difference is then Remora's if Consul's is unchanged.
+        // The record of 0.4.0 has no counterparts, so any difference may be an edit.
         let Some(copy) = self.counterparts.get(&name(item)) else {
             let differs = !matches!(in_remora.action(item), Action::Keep(_));
-            return item.grants_rights() && self.is_current(item) && differs;
+            return item.grants_rights() && self.versions.contains_key(&name(item)) && differs;
         };
         // The index of a query is unknown if the import was interrupted right after its write.
         let is_known = item.kind != Kind::Query || copy.modified != 0;

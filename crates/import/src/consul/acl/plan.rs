@@ -163,13 +163,13 @@ impl Planner<'_> {
     }
 
     fn action(&self, item: &Item, origins: &Origins) -> Action {
+        // Remora shows no token of a query, so only the record tells which side has changed it.
+        let may_have_new_token = || {
+            origins.has_changed(item)
+                || self.mode.is_trusted() && !origins.is_edited(item, &self.present)
+        };
         match self.present.action(item) {
-            // Remora shows no token of a query, so only the record tells which side has changed it.
-            Action::Keep(id)
-                if item.lends_token() && (origins.has_changed(item) || self.mode.is_trusted()) =>
-            {
-                Action::Update(id)
-            }
+            Action::Keep(id) if item.lends_token() && may_have_new_token() => Action::Update(id),
             action => action,
         }
     }

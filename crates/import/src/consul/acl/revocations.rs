@@ -229,11 +229,13 @@ mod tests {
     }
 
     #[test]
-    fn a_record_without_counterparts_shows_an_edit_of_what_consul_has_not_changed() {
+    fn with_a_record_without_counterparts_any_difference_may_be_an_edit() {
         let mut origins = Origins::default();
         origins.set_current(&policy("p", APP));
-        for (source, expected) in [(APP, Some(EDITED)), (ALL, None)] {
-            assert_eq!(verdict(&policy("p", source), &[policy("p", ONE)], &origins), expected);
+        for (source, own, expected) in
+            [(APP, ONE, Some(EDITED)), (ALL, ONE, Some(EDITED)), (ONE, APP, None)]
+        {
+            assert_eq!(verdict(&policy("p", source), &[policy("p", own)], &origins), expected);
         }
     }
 
