@@ -12,7 +12,7 @@ use remora_cluster::{
     Cluster, Consistency, Credential, KeepAlive, OwnToken, ProposeError, TtlStatus,
 };
 use remora_lifecycle::rng;
-use remora_model::{Feature, KeyRange, LeaseId, lease_of_lock_key, lock_key};
+use remora_model::{Feature, KeyRange, LeaseId, Revision, lease_of_lock_key, lock_key};
 use remora_state::{
     Command, CommandRejected, Key, NotHeld, Outcome, Put, SlotCommand, State, Topic,
 };
@@ -206,12 +206,12 @@ impl Slot {
         prefix: &Key,
         waiting: &impl Fn(Wait),
     ) -> Result<(), SlotError> {
+        let entered = self.cluster.snapshot().revision();
         let mut renewal = Instant::now() + RENEWAL;
         loop {
             let mut watch = self.cluster.watch([Topic::Prefix(prefix.clone())]);
             let state = self.cluster.snapshot();
-            let sees_queue = self.sees_queue(prefix, &state)?;
-            if sees_queue {
+            if self.sees_queue(prefix, entered, &state)? {
                 let mut ahead = self.ahead(slots, prefix, &state)?;
                 // With policies, the places ahead come together with this one, and need no check.
                 if ahead < slots.count && state.holds_all_keys() {
@@ -227,10 +227,6 @@ impl Slot {
             tokio::select! {
                 () = watch.changed() => {}
                 () = sleep_until(renewal) => {
-                    // An edge with a view cannot tell a place that is late from one that was deleted.
-                    if !sees_queue {
-                        return Err(SlotError::Lost);
-                    }
                     self.renew().await?;
                     renewal = Instant::now() + RENEWAL;
                 }
@@ -239,10 +235,16 @@ impl Slot {
     }
 
     /// Returns whether this agent has the keys of the queue. An agent with policies receives keys
-    /// separately from the log's changes, so its own key may arrive late.
-    fn sees_queue(&self, prefix: &Key, state: &State) -> Result<bool, SlotError> {
+    /// separately from the log's changes, so its own key may arrive late. If that is missing at the
+    /// revision `entered`, it was deleted.
+    fn sees_queue(
+        &self,
+        prefix: &Key,
+        entered: Revision,
+        state: &State,
+    ) -> Result<bool, SlotError> {
         match state.holds_range(&KeyRange::prefix(prefix)) {
-            Ok(()) => Ok(state.holds_all_keys() || state.key(&self.key).is_some()),
+            Ok(()) => Ok(state.key(&self.key).is_some() || state.keys_revision() >= entered),
             Err(NotHeld::Pending(_)) => Ok(false),
             Err(why) => Err(SlotError::NotHeld(why)),
         }
