@@ -20,7 +20,7 @@ use remora_state::{HeldKeys, KeyDiff, KnownKeys, NotHeld, State, Topic};
 use super::Edge;
 use super::exposed_ranges::ExposedRanges;
 use crate::peer::calls::{self, RequestError};
-use crate::peer::delivery::Delivery;
+use crate::peer::delivery::{Delivery, Recipient, Repetition};
 use crate::peer::messages::FollowedKeys;
 use crate::peer::retry::LeaderClient as _;
 
@@ -87,7 +87,8 @@ pub async fn run(edge: &Edge, arrived: mpsc::Sender<KeyUpdate>) {
         }
         let request = async {
             let poll = |server| poll(edge, &pool, server, &known, seen, knows_diffs);
-            edge.selector.attempt(Delivery::FROM_SERVER, poll).await.ok()
+            let repetition = if is_fetching { Repetition::Costly } else { Repetition::Safe };
+            edge.selector.attempt(Delivery(Recipient::Server, repetition), poll).await.ok()
         };
         // A reader that subscribes to the same keys again does not cancel the request.
         let wants_others = async {

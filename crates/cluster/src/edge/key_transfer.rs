@@ -82,7 +82,10 @@ async fn fetch(
         || sources.selector.upstream.borrow().as_ref().is_some_and(|now| now.addr != source.addr);
     applier.begin();
     loop {
-        if !is_former() && includes(applier.state(), &sources.replica.snapshot()) {
+        if includes(applier.state(), &sources.replica.snapshot()) {
+            if is_former() {
+                return Ok(Fetched::Snapshot(applier));
+            }
             let offer = Offer { source, stream, status, connect_time };
             return Ok(Fetched::All(Box::new(offer), applier));
         }
