@@ -67,20 +67,12 @@ impl Foreground {
         self.running.as_ref().is_some_and(|(tree, _)| tree.has_leftovers())
     }
 
-    /// Returns whether the command neither handles, ignores nor blocks a signal. Returns false if
-    /// `/proc` does not say.
+    /// Returns whether the command neither handles nor ignores a signal. Returns false if `/proc` does
+    /// not say.
     pub(super) fn lacks_handler(&self, signal: Signal) -> bool {
         let Some((tree, _)) = &self.running else { return false };
-        let Ok(status) = std::fs::read_to_string(format!("/proc/{}/status", tree.pid())) else {
-            return false;
-        };
-        let masks = status.lines().filter_map(|line| match line.split_once(':')? {
-            ("SigCgt" | "SigIgn" | "SigBlk", mask) => u128::from_str_radix(mask.trim(), 16).ok(),
-            _ => None,
-        });
-        masks
-            .reduce(|all, mask| all | mask)
-            .is_some_and(|all| (all >> (signal.number() - 1)) & 1 == 0)
+        let status = std::fs::read_to_string(format!("/proc/{}/status", tree.pid()));
+        status.is_ok_and(|status| shows_no_handler(&status, signal.number()))
     }
 
     pub(super) fn send_signal(&self, signal: Signal) {
@@ -151,5 +143,33 @@ impl Foreground {
         let (mut tree, _) = self.running.take()?;
         tree.kill_after(Duration::ZERO);
         Some(tree.ended().await)
+    }
+}
+
+/// `status` is the text of `/proc/PID/status`. A blocked signal is no sign of a handler: a shell blocks
+/// all signals for a moment whenever it runs a command, and then dies of a pending one.
+fn shows_no_handler(status: &str, signal: i32) -> bool {
+    let masks = status.lines().filter_map(|line| match line.split_once(':')? {
+        ("SigCgt" | "SigIgn", mask) => u128::from_str_radix(mask.trim(), 16).ok(),
+        _ => None,
+    });
+    masks.reduce(|all, mask| all | mask).is_some_and(|all| (all >> (signal - 1)) & 1 == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocked_signal_has_no_handler() {
+        for (status, expected) in [
+            ("SigBlk:\t00\nSigIgn:\t00\nSigCgt:\t02", true),
+            ("SigBlk:\tff\nSigIgn:\t00\nSigCgt:\t02", true),
+            ("SigBlk:\t00\nSigIgn:\t01\nSigCgt:\t02", false),
+            ("SigBlk:\t00\nSigIgn:\t00\nSigCgt:\t03", false),
+            ("Name:\tsh", false),
+        ] {
+            assert_eq!(shows_no_handler(status, 1), expected, "{status}");
+        }
     }
 }

@@ -23,7 +23,7 @@ use super::supervisor::Supervisor;
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
 /// How long after its start an app may take to install a signal handler. Some never show one: an
-/// init such as tini uses `sigwait`, and other apps are meant to exit.
+/// init such as tini uses `sigwait` or `signalfd`, and other apps are meant to exit.
 const MAX_HANDLER_WAIT: Duration = Duration::from_secs(30);
 
 type Resuming = Fuse<BoxFuture<'static, ()>>;
