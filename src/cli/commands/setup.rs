@@ -30,8 +30,8 @@ const TEMPLATES: &str = "templates";
 const CLUSTER_ID: &str = "cluster-id";
 /// Marks a directory that `remora app` may write to.
 const APP_MARKER: &str = ".remora-app";
-/// Marks a directory whose agent can read keys, so that each of its files needs a mode. Those of
-/// 0.4.0 lack it: their apps read files without a mode, also on new hosts.
+/// Unless empty, marks a directory whose agent can read keys, so that each of its files needs a mode.
+/// Those of 0.4.0 lack it: their apps read files without a mode, also on new hosts.
 const MODES_MARKER: &str = "needs-modes";
 /// Lists the directories of an app's rendered files, one on each line.
 const DIRECTORIES: &str = "directories";
@@ -56,14 +56,17 @@ fn write_installer(dir: &Path) -> Result<()> {
 
 /// Has the installer require a mode for each file of the directory's config, or not.
 fn set_needs_modes(dir: &Path, needs_modes: bool) -> Result<()> {
-    let marker = dir.join(MODES_MARKER);
     if needs_modes {
         write(dir, MODES_MARKER, "This agent can read keys, so each of its files needs a mode.\n")?;
-    } else if marker.exists() {
-        std::fs::remove_file(&marker)
-            .with_context(|| format!("cannot delete {}", marker.display()))?;
+    } else if dir.join(MODES_MARKER).exists() {
+        // A deletion would not reach a host that still has an earlier copy of the directory.
+        write(dir, MODES_MARKER, "")?;
     }
     Ok(())
+}
+
+fn needs_modes(dir: &Path) -> bool {
+    dir.join(MODES_MARKER).metadata().is_ok_and(|marker| marker.len() > 0)
 }
 
 fn write_with_mode(dir: &Path, name: &str, contents: &[u8], mode: u32) -> Result<()> {

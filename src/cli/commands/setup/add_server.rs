@@ -14,7 +14,7 @@ use remora_model::{Feature, Role, TokenId};
 use super::cluster_dir::{CA_KEY, ClusterDir};
 use super::init::{ADMIN, MANAGEMENT_TOKEN, Server};
 use super::{
-    CONFIG, JOIN_TOKEN, MODES_MARKER, config_edit, install_commands, read, set_needs_modes, write,
+    CONFIG, JOIN_TOKEN, config_edit, install_commands, needs_modes, read, set_needs_modes, write,
     write_installer,
 };
 use crate::cli::Result;
@@ -87,7 +87,7 @@ pub(in crate::cli) async fn run(args: &Args) -> Result {
     write(&target, JOIN_TOKEN, format!("{token}\n"))?;
     write_installer(&target)?;
     if own.is_none() {
-        set_needs_modes(&target, source.join(MODES_MARKER).exists())?;
+        set_needs_modes(&target, needs_modes(&source))?;
     }
     write(&target, CONFIG, text)?;
     for (other, text, _) in &updated {

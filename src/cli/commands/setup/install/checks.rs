@@ -12,7 +12,7 @@ use remora_identity::DataDir;
 use remora_lifecycle::disk::RealDisk;
 
 use super::super::app_plan::find_exposed;
-use super::super::{CLUSTER_ID, CONFIG, INSTALLER, MODES_MARKER, TEMPLATES, read};
+use super::super::{CLUSTER_ID, CONFIG, INSTALLER, TEMPLATES, needs_modes, read};
 use super::config::HostConfig;
 use super::{Args, DATA, ETC, SECRETS, agent, files, groups, polkit, system};
 use crate::cli::commands::check_config;
@@ -70,7 +70,7 @@ fn check_config() -> Result<()> {
     }
     // A copy may have lost its modes, and a key that others can read is invalid.
     system::run("chmod", ["-R", "go-rwx", "."])?;
-    if Path::new(MODES_MARKER).exists() {
+    if needs_modes(Path::new(".")) {
         check_modes(&file)?;
     }
     check_config::check(file, Path::new(CONFIG)).map_err(|failure| failure.error)
