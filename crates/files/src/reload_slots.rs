@@ -13,6 +13,7 @@ use remora_cluster::{
 };
 use remora_lifecycle::rng;
 use remora_model::{Feature, KeyRange, LeaseId, Revision, lease_of_lock_key, lock_key};
+use remora_replica::Watch;
 use remora_state::{
     Command, CommandRejected, Key, NotHeld, Outcome, Put, SlotCommand, State, Topic,
 };
@@ -85,17 +86,17 @@ pub(super) async fn acquire(
 ) -> Result<Option<Slot>, SlotError> {
     let prefix = Key::from([slots.lock.as_bytes(), b"/"].concat());
     // An edge with a view receives the keys of the queue for as long as it has this subscription.
-    let _subscription = cluster.watch([Topic::Prefix(prefix.clone())]);
+    let mut queue = cluster.watch([Topic::Prefix(prefix.clone())]);
     let mut lost_since = None;
     loop {
         // An agent that cannot see the queue would reach its front unawares, and hold up all others.
-        if !await_queue(cluster, &prefix, &waiting).await {
+        if !await_queue(cluster, &prefix, &mut queue, &waiting).await {
             tracing::warn!(lock = slots.lock, "reloading without a slot: there is no leader");
             return Ok(None);
         }
         let slot = Slot::new(cluster, slots);
         let error = match slot.enter(slots).await {
-            Ok(()) => match slot.reach_front(slots, &prefix, &waiting).await {
+            Ok(()) => match slot.reach_front(slots, &prefix, &mut queue, &waiting).await {
                 Ok(()) => return Ok(Some(slot)),
                 Err(error) => {
                     // An agent that cannot hold the queue would otherwise never reload.
@@ -125,8 +126,12 @@ pub(super) async fn acquire(
 
 /// Waits until the keys of the queue are no longer on their way to this agent. Returns false if it has
 /// had no leader for `CLUSTER_TIMEOUT` meanwhile.
-async fn await_queue(cluster: &Cluster, prefix: &Key, waiting: &impl Fn(Wait)) -> bool {
-    let mut queue = cluster.watch([Topic::Prefix(prefix.clone())]);
+async fn await_queue(
+    cluster: &Cluster,
+    prefix: &Key,
+    queue: &mut Watch,
+    waiting: &impl Fn(Wait),
+) -> bool {
     let range = KeyRange::prefix(prefix);
     let begun = Instant::now();
     let mut last_contact = begun;
@@ -204,12 +209,12 @@ impl Slot {
         &self,
         slots: &Slots,
         prefix: &Key,
+        queue: &mut Watch,
         waiting: &impl Fn(Wait),
     ) -> Result<(), SlotError> {
         let entered = self.cluster.snapshot().revision();
         let mut renewal = Instant::now() + RENEWAL;
         loop {
-            let mut watch = self.cluster.watch([Topic::Prefix(prefix.clone())]);
             let state = self.cluster.snapshot();
             if self.sees_queue(prefix, entered, &state)? {
                 let mut ahead = self.ahead(slots, prefix, &state)?;
@@ -225,7 +230,7 @@ impl Slot {
                 waiting(Wait::Behind(ahead));
             }
             tokio::select! {
-                () = watch.changed() => {}
+                () = queue.changed() => {}
                 () = sleep_until(renewal) => {
                     self.renew().await?;
                     renewal = Instant::now() + RENEWAL;

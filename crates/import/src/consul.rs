@@ -34,7 +34,8 @@ pub struct Options<'a> {
     pub force: bool,
     /// Deletes what Consul does not have.
     pub prune: bool,
-    /// Copies ACL objects that may undo a revocation, if the record of the earlier import is missing.
+    /// Accepts writes that may undo a revocation: the tokens of prepared queries, and ACL objects
+    /// without the record of the earlier import.
     pub with_access: bool,
     pub no_acls: bool,
     pub only_acls: bool,

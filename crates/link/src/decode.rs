@@ -52,7 +52,7 @@ pub struct Denial {
     pub text: String,
     /// Those without instances that could stay. If they are listed, their lookups must fail.
     pub unavailable: BTreeSet<Folded>,
-    /// The others.
+    /// Those whose last instances stay, each with their age.
     pub kept: remora_state::DeniedServices,
 }
 

@@ -133,11 +133,12 @@ impl Denials {
         has_ended
     }
 
-    /// Returns whether the catalog would remove the last instances of a service that is not denied.
-    pub fn empties_service(&self, missing: &Missing, stored: &State) -> bool {
-        missing
-            .keys()
-            .any(|name| !self.denied.contains_key(name) && stored.has_service(name.as_str()))
+    /// Returns whether a missing service may have become readable after the catalog was filtered: its
+    /// denial `has_ended`, or the catalog would remove its last instances although it is not denied.
+    pub fn may_predate_grant(&self, has_ended: bool, missing: &Missing, stored: &State) -> bool {
+        let is_emptied =
+            |name: &Folded| !self.denied.contains_key(name) && stored.has_service(name.as_str());
+        has_ended || missing.keys().any(is_emptied)
     }
 
     /// Adds the denials to the catalog, with the stored instances that stay. Returns false if it

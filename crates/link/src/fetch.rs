@@ -137,7 +137,7 @@ impl Reader<'_> {
                 response.number(CURSOR_HEADER).filter(|_| losses.allows_cursor(Instant::now()));
             transfer = response.transfer;
             let origin = response.number(CLUSTER_HEADER).map(|id| id.to_string());
-            // Only a Remora is certain to say so.
+            // Consul before 1.11 filters a response without saying so.
             let may_be_filtered = origin.is_none() || is_filtered(&response);
             let begun = Instant::now();
             let catalog = self.decode(response, origin.as_deref()).await;
@@ -228,7 +228,7 @@ impl Reader<'_> {
     ) -> bool {
         let (config, stored) = (&self.link.config, (self.stored)());
         let missing = denials.find_missing(config, &stored, catalog);
-        let mut may_be_outdated = false;
+        let mut has_ended = false;
         if !denials.is_answered(&missing, Instant::now()) {
             let items = missing.values().flatten().cloned();
             let (lookups, names): (BTreeSet<_>, BTreeSet<_>) =
@@ -241,9 +241,9 @@ impl Reader<'_> {
                 lacking.extend(answer.unwrap_or_else(|_| &denials.lacking(&missing) & &items));
             }
             let age = self.observed.borrow().outage().map_or(Duration::ZERO, |outage| outage.age());
-            may_be_outdated = denials.record(missing.clone(), &lacking, age, Instant::now());
+            has_ended = denials.record(missing.clone(), &lacking, age, Instant::now());
         }
-        if has_waited && (may_be_outdated || denials.empties_service(&missing, &stored)) {
+        if has_waited && denials.may_predate_grant(has_ended, &missing, &stored) {
             return false;
         }
         denials.apply(catalog, &stored, config, Instant::now())

@@ -98,6 +98,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_directory_needs_modes_only_while_its_marker_has_content() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!needs_modes(dir.path()), "the directory of an earlier release");
+        for expected in [true, false] {
+            set_needs_modes(dir.path(), expected).unwrap();
+            assert_eq!(needs_modes(dir.path()), expected);
+            assert!(dir.path().join(MODES_MARKER).exists(), "it must overwrite a host's copy");
+        }
+    }
+
+    #[test]
     fn the_copy_is_deleted_after_a_successful_installation() {
         assert_eq!(
             install_commands(Path::new("cluster/s1"), "host"),

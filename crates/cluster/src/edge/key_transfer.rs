@@ -92,7 +92,8 @@ async fn fetch(
         let frame = next_frame_patiently(&mut stream, applier.silence(), &is_stalled).await?;
         let Some(heartbeat) = applier.take(frame)? else { continue };
         status = heartbeat;
-        // Only the former source has the changes since its snapshot for certain, so take them all.
+        // The current source may no longer have the changes since the snapshot, and would send all
+        // keys again. So the transfer leaves a former source only once it has caught up with it.
         let state = applier.state();
         if is_former() && state.is_bootstrapped() && state.applied() >= status.applied {
             return Ok(Fetched::Snapshot(applier));

@@ -10,6 +10,7 @@ use remora_model::{Folded, KeyRange, NodeId, ServiceDef, Source};
 use remora_replica::Watch;
 use remora_state::{CatalogOp, Command, Extent, NodeDef, NotHeld, Outcome, Topic};
 
+use super::network::TestNetwork;
 use super::world::{Agent, SOON, World, until};
 use crate::peer::delivery::Recipient;
 use crate::{Config, Consistency, KeepAlive, ReadError, TtlStatus};
@@ -181,6 +182,21 @@ async fn a_switch_of_the_source_after_the_key_transfer_keeps_the_keys() {
     leave_leaderless_source(true).await;
 }
 
+/// Starts the edge `e1` with 1 Mbit/s from each server, and returns once it has the catalog of `source`.
+async fn start_on_slow_links(
+    world: &World,
+    network: &TestNetwork,
+    servers: &[Agent],
+    source: &Agent,
+) -> Agent {
+    for server in servers {
+        network.throttle(server.name(), "e1", 125_000);
+    }
+    let edge = Agent::start(world.edge("e1", &[source.addr()])).await;
+    until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+    edge
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_key_transfer_outlasts_a_break_of_the_link_but_not_its_source() {
     for is_source_lost in [false, true] {
@@ -188,11 +204,7 @@ async fn the_key_transfer_outlasts_a_break_of_the_link_but_not_its_source() {
         let servers = world.servers(3).await;
         let source = servers.iter().find(|it| !it.leads()).unwrap();
         put_large_keys(source, 8).await;
-        for server in &servers {
-            network.throttle(server.name(), "e1", 125_000);
-        }
-        let edge = Agent::start(world.edge("e1", &[source.addr()])).await;
-        until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+        let edge = start_on_slow_links(&world, &network, &servers, source).await;
         let duration = Duration::from_secs(source.cluster.snapshot().usage().shared() / 125_000);
         sleep(duration * 3 / 4).await;
         assert!(!edge.has("large/0"));
@@ -220,11 +232,7 @@ async fn the_snapshot_of_a_former_source_is_continued_at_the_current_one() {
     let leader = servers.iter().find(|it| it.leads()).unwrap();
     let source = servers.iter().find(|it| !it.leads()).unwrap();
     put_large_keys(source, 16).await;
-    for server in &servers {
-        network.throttle(server.name(), "e1", 125_000);
-    }
-    let edge = Agent::start(world.edge("e1", &[source.addr()])).await;
-    until("the catalog arrives", || edge.cluster.knows_own_node()).await;
+    let edge = start_on_slow_links(&world, &network, &servers, source).await;
     // 4 MiB take 34 s, so the keys cannot be sent twice within this test.
     sleep(Duration::from_secs(15)).await;
     for other in servers.iter().filter(|it| it.name() != source.name()) {

@@ -73,7 +73,7 @@ impl Replica {
         let missing = self.denials.find_missing(&self.config, &stored, &remote);
         let lacking = lacking.iter().cloned().collect();
         let has_ended = self.denials.record(missing.clone(), &lacking, self.age, self.now);
-        if self.has_waited && (has_ended || self.denials.empties_service(&missing, &stored))
+        if self.has_waited && self.denials.may_predate_grant(has_ended, &missing, &stored)
             || !self.denials.apply(&mut remote, &stored, &self.config, self.now)
         {
             return None;

@@ -22,10 +22,9 @@ pub(super) fn only_in_remora<'a>(items: &'a [Item], copied: &[Item]) -> Vec<&'a 
 
 /// Returns true if Remora has an item under Consul's random id, which only an import does.
 pub(super) fn shows_earlier_import<'a>(
-    items: &[Item],
+    present: &Present<'_>,
     copied: impl Iterator<Item = &'a Item>,
 ) -> bool {
-    let present = Present::new(items);
     let mut random = copied.filter(|item| item.kind != Kind::Method && !item.is_anonymous());
     random.any(|item| present.find(item).is_some_and(|old| old.id == item.id))
 }

@@ -96,7 +96,7 @@ pub(in crate::consul) async fn plan(
     };
 
     let unrecorded = selection.copied.iter().filter(|item| !origins.has(item));
-    let has_gaps = extra::shows_earlier_import(&items, unrecorded);
+    let has_gaps = extra::shows_earlier_import(&planner.present, unrecorded);
     // An import with `--no-acls` records only queries, which says nothing about the ACLs.
     let is_recorded = origins.has_kind(if has_tokens { Kind::Token } else { Kind::Query });
     let is_record_lost = has_gaps && !is_recorded;
