@@ -452,6 +452,7 @@ impl<'x> Exchange<'x> {
                 let is_unanswered = attempt.phase < Phase::Body && !attempt.upload.has_progressed;
                 if is_unanswered && self.waited(attempt) > PROMPT_CLOSE {
                     self.count_abandoned();
+                    attempt.picked.target.load.silence.record_release();
                 }
                 self.count_if_body_stalled(attempt);
                 Ok(())

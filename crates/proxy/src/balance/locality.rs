@@ -108,7 +108,8 @@ impl<T: SetMember> LocalitySet<T> {
     /// the distance that was drawn, the others are searched, the nearest first.
     ///
     /// A policy compares only members at one distance, so a hung one that is alone there would get every
-    /// call until it is suspect. Those go to the nearest member that has not stalled, unless they are sticky.
+    /// call, and its peers none to be compared by. Those go to the nearest member that has not stalled,
+    /// unless they are sticky.
     pub fn pick(
         &self,
         now: Duration,
@@ -138,8 +139,13 @@ impl<T: SetMember> LocalitySet<T> {
         if is_sticky || !picked.load().is_stalled(now) {
             return Some(picked);
         }
-        let is_better =
-            |member: &T| member.weight() > 0 && usable(member) && !member.load().is_stalled(now);
+        let is_better = |member: &T| {
+            let load = member.load();
+            member.weight() > 0
+                && usable(member)
+                && load.silence.may_answer()
+                && !load.is_stalled(now)
+        };
         self.tiers.iter().find_map(|(_, set)| set.pick(now, None, rng, is_better)).or(Some(picked))
     }
 }

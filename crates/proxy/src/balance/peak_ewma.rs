@@ -53,7 +53,7 @@ impl PeakEwma {
 
     /// Returns whether the endpoint may get a call: it is not suspect, or a trial is due.
     pub fn accepts_call(&self, now: Duration) -> bool {
-        !self.silence.is_suspect() || self.silence.is_trial_due(now, self.outstanding())
+        !self.silence.is_suspect() || self.silence.is_trial_due(now)
     }
 
     /// Records a response. A slower one counts at once (the peak), a faster one gradually.
@@ -149,14 +149,14 @@ impl PeakEwma {
 
     /// Returns the cost of one more request: the latency times the queue.
     pub(super) fn cost(&self, now: Duration) -> f64 {
-        let penalty = nanos(self.silence.penalty(now, self.outstanding())) as f64;
+        let penalty = nanos(self.silence.penalty(now)) as f64;
         (self.latency_at(now).max(penalty) + LATENCY_FLOOR) * self.queue()
     }
 
-    /// Returns whether the endpoint has just stopped answering. See [`Silence::is_stalled`].
+    /// Returns whether the endpoint has stopped answering. See [`Silence::is_stalled`].
     pub(super) fn is_stalled(&self, now: Duration) -> bool {
         let latency = || Duration::from_nanos((self.latency_at(now) + LATENCY_FLOOR) as u64);
-        self.silence.is_stalled(now, self.outstanding(), latency)
+        self.silence.is_stalled(now, latency)
     }
 
     /// Returns the length of the queue with one more request.
@@ -187,5 +187,6 @@ impl InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.outstanding.fetch_sub(1, Ordering::Relaxed);
+        self.0.silence.record_release();
     }
 }

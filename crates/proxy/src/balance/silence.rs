@@ -11,7 +11,7 @@
 //! endpoint's latency, with or without a verdict, and the default policy prefers its peers.
 //!
 //! Any answer ends the silence. The calls that still wait are thus the trials of a silent endpoint,
-//! and it gets a further one only rarely, because each may block a worker of the caller.
+//! and it gets only one further call at a time, because each may block a worker of the caller for good.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,16 +36,14 @@ pub const PAUSE: Duration = Duration::from_millis(500);
 /// The most latency that a silence counts as. The endpoints of a protocol without answers, such as
 /// syslog, soon all have it.
 const MAX_PENALTY: Duration = Duration::from_secs(10);
-/// The shortest time from one call at a silent endpoint to the next.
+/// The shortest time from the end of one call at a silent endpoint to the next.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The same if its check is silent too, whose next answer would show a recovery for free.
 const CHECKED_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest time between trials. An open stream or an idle connection also makes them rare, and
-/// must not keep the calls from an endpoint that has recovered.
 const MAX_TRIAL_INTERVAL: Duration = Duration::from_secs(160);
-/// For how long a silence sends calls to other zones without a verdict. It outlasts [`MIN_SILENCE`], so
-/// that no call slips through before the review.
-const MAX_SPILL: Duration = Duration::from_secs(3);
+/// Between those bounds, the interval is this many times as long as the last trial has taken. So trials
+/// take a small share of the time of a patient caller, and of the calls of a rare one.
+const TRIAL_SPACING: u32 = 4;
 /// A peer that has answered within this time works, whatever its check says.
 pub const RECENT_ANSWER: Duration = Duration::from_secs(5);
 
@@ -67,6 +65,10 @@ pub struct Silence {
     is_suspect: AtomicBool,
     /// When the endpoint last got a call or a connection.
     picked_at: AtomicU64,
+    /// It has got a trial, and none of its calls has ended since.
+    is_on_trial: AtomicBool,
+    /// When a review first found it silent and not on trial, or 0 if it was picked after that.
+    resting_since: AtomicU64,
 }
 
 fn age(now: Duration, time: &AtomicU64) -> Duration {
@@ -75,7 +77,24 @@ fn age(now: Duration, time: &AtomicU64) -> Duration {
 
 impl Silence {
     pub fn record_pick(&self, now: Duration) {
+        if self.is_trial_due(now) {
+            self.is_on_trial.store(true, Relaxed);
+        }
         self.picked_at.store(nanos(now), Relaxed);
+        self.resting_since.store(0, Relaxed);
+    }
+
+    /// Records that a call no longer blocks a worker of the caller, which can then afford another trial.
+    pub fn record_release(&self) {
+        self.is_on_trial.store(false, Relaxed);
+    }
+
+    /// Starts the interval before the next trial, once the last one is over.
+    pub fn record_review(&self, now: Duration) {
+        let is_silent = self.is_suspect() || self.of_calls(now).is_some();
+        if is_silent && !self.is_on_trial.load(Relaxed) && self.resting_since.load(Relaxed) == 0 {
+            self.resting_since.store(nanos(now), Relaxed);
+        }
     }
 
     pub fn record_call(&self, now: Duration) {
@@ -101,6 +120,8 @@ impl Silence {
     /// Records that the endpoint has sent anything, or has closed a connection.
     pub fn record_life(&self) {
         self.unanswered.store(0, Relaxed);
+        self.resting_since.store(0, Relaxed);
+        self.record_release();
     }
 
     pub fn record_success(&self, now: Duration, latency: Duration) {
@@ -116,7 +137,10 @@ impl Silence {
     }
 
     pub fn set_check_silent(&self, is_silent: bool) {
-        self.is_check_silent.store(is_silent, Relaxed);
+        if self.is_check_silent.swap(is_silent, Relaxed) && !is_silent {
+            // The app has probably recovered, so the length of the last trial no longer matters.
+            self.picked_at.fetch_max(self.resting_since.load(Relaxed), Relaxed);
+        }
     }
 
     /// Returns whether a call that is still unanswered was `sent` when the silence had already lasted.
@@ -138,15 +162,20 @@ impl Silence {
         self.is_suspect.swap(is_suspect, Relaxed) != is_suspect
     }
 
-    /// Returns whether an endpoint that is silent, and has `open` calls, gets one more.
-    pub(super) fn is_trial_due(&self, now: Duration, open: u32) -> bool {
-        let pause = age(now, &self.picked_at);
-        if open == 0 {
-            return pause >= TRIAL_INTERVAL;
+    /// Returns whether an endpoint that is silent gets one more call.
+    pub(super) fn is_trial_due(&self, now: Duration) -> bool {
+        let resting_since = Duration::from_nanos(self.resting_since.load(Relaxed));
+        if resting_since.is_zero() {
+            return false;
         }
         let min = if self.is_check_silent() { CHECKED_TRIAL_INTERVAL } else { TRIAL_INTERVAL };
-        // A client without a timeout loses a worker to each trial for good, so they grow rare.
-        pause >= (age(now, &self.first_sent) * 3 / 4).clamp(min, MAX_TRIAL_INTERVAL)
+        let interval = age(resting_since, &self.picked_at) * TRIAL_SPACING;
+        now >= resting_since + interval.clamp(min, MAX_TRIAL_INTERVAL)
+    }
+
+    /// Returns whether its last few calls have all ended in errors.
+    pub fn is_failing(&self) -> bool {
+        self.errors.load(Relaxed) >= MAX_ERRORS
     }
 
     pub fn has_ever_answered(&self) -> bool {
@@ -165,28 +194,30 @@ impl Silence {
     /// Returns the latency that a silence stands for. Without it, a hung endpoint would seem the
     /// quickest, and take all workers of a caller. After two unanswered calls, it only pauses: a third
     /// has to show whether they were merely slow.
-    pub(super) fn penalty(&self, now: Duration, open: u32) -> Duration {
+    pub(super) fn penalty(&self, now: Duration) -> Duration {
         let silence = || age(now, &self.second_sent);
         match self.unanswered.load(Relaxed) {
             2 if silence() < PAUSE => silence(),
-            MIN_UNANSWERED.. if !self.is_trial_due(now, open) => silence().min(MAX_PENALTY),
+            MIN_UNANSWERED.. if !self.is_trial_due(now) => silence().min(MAX_PENALTY),
             _ => Duration::ZERO,
         }
     }
 
-    /// Returns whether the endpoint has a [`Silence::penalty`] of more than twice its usual latency, and
-    /// [`judge`] may yet find it suspect. `latency` is its smoothed one, which fades while it is idle.
-    pub(super) fn is_stalled(
-        &self,
-        now: Duration,
-        open: u32,
-        latency: impl FnOnce() -> Duration,
-    ) -> bool {
-        let penalty = self.penalty(now, open);
-        !penalty.is_zero()
-            && penalty < MAX_SPILL
-            && self.has_ever_answered()
-            && penalty / 2 > latency().max(Duration::from_nanos(self.answer_time.load(Relaxed)))
+    /// Returns whether the endpoint has a [`Silence::penalty`], and is silent for more than twice as long
+    /// as its last answer took. A short silence may be a burst of calls, so it must also exceed twice the
+    /// smoothed `latency`. A long one need not: the calls that were given up have raised that.
+    pub(super) fn is_stalled(&self, now: Duration, latency: impl FnOnce() -> Duration) -> bool {
+        if self.penalty(now).is_zero() {
+            return false;
+        }
+        let silence = age(now, &self.second_sent);
+        nanos(silence / 2) > self.answer_time.load(Relaxed)
+            && (silence >= MIN_SILENCE || self.has_ever_answered() && silence / 2 > latency())
+    }
+
+    /// Returns false if the endpoint has only left calls unanswered, as in a protocol without answers.
+    pub(super) fn may_answer(&self) -> bool {
+        self.has_ever_answered() || self.unanswered.load(Relaxed) == 0
     }
 
     /// Returns false if [`judge`] would find the endpoint answering, whatever its peers do.
@@ -236,7 +267,7 @@ pub fn judge(
 ) -> Vec<Verdict> {
     let witnesses = peers
         .iter()
-        .filter(|peer| !peer.is_ejected && peer.silence.errors.load(Relaxed) < MAX_ERRORS)
+        .filter(|peer| !peer.is_ejected && !peer.silence.is_failing())
         .map(|peer| peer.silence)
         .filter(|silence| silence.of_calls(now).is_none());
     let quickest = |is_witness: &dyn Fn(&Silence) -> bool| {
@@ -352,19 +383,40 @@ mod tests {
         }
     }
 
+    /// Returns after how many seconds a trial is due, if a review runs every second from `start` on.
+    fn seconds_to_trial(silence: &Silence, start: Duration) -> Option<u64> {
+        (0..3600).find(|seconds| {
+            let now = start + Duration::from_secs(*seconds);
+            silence.record_review(now);
+            silence.is_trial_due(now)
+        })
+    }
+
     #[test]
-    fn a_trial_is_rare_while_any_call_is_open() {
-        let silence = endpoint("hung");
-        silence.record_pick(NOW);
-        let is_due =
-            |(seconds, open)| silence.is_trial_due(NOW + Duration::from_secs(seconds), open);
-        assert_eq!([(9, 0), (10, 0), (9, 3), (10, 3)].map(is_due), [false, true, false, true]);
-        silence.set_check_silent(true);
-        assert_eq!([(59, 3), (60, 3)].map(is_due), [false, true]);
-        silence.record_pick(NOW + Duration::from_secs(60));
-        assert_eq!([(70, 0), (150, 4), (220, 4)].map(is_due), [true, false, true]);
-        silence.record_pick(NOW + Duration::from_secs(3600));
-        assert_eq!([(3759, 4), (3760, 4)].map(is_due), [false, true]);
+    fn a_trial_follows_the_end_of_the_last_one_and_is_rare_if_that_was_long() {
+        for (word, took, expected) in [
+            ("hung", Some(1), Some(10)),
+            ("hung", Some(10), Some(40)),
+            ("hung", Some(60), Some(160)),
+            ("hung?", Some(1), Some(60)),
+            ("hung", None, None),
+        ] {
+            let silence = endpoint(word);
+            silence.record_pick(NOW);
+            let first = NOW + Duration::from_secs(seconds_to_trial(&silence, NOW).unwrap());
+            silence.record_pick(first);
+            took.inspect(|_| silence.record_release());
+            let end = first + Duration::from_secs(took.unwrap_or(0));
+            assert_eq!(seconds_to_trial(&silence, end), expected, "{word} {took:?}");
+        }
+    }
+
+    #[test]
+    fn a_check_that_answers_again_brings_the_trial_forward() {
+        let silence = endpoint("hung?");
+        assert_eq!(seconds_to_trial(&silence, NOW), Some(160));
+        silence.set_check_silent(false);
+        assert_eq!(seconds_to_trial(&silence, NOW), Some(10));
     }
 
     #[test]
@@ -401,7 +453,10 @@ mod tests {
     fn the_penalty_lets_a_third_call_through_and_then_only_trials() {
         let silence = Silence::default();
         let after = |millis| NOW + Duration::from_millis(millis);
-        let penalty = |millis| silence.penalty(after(millis), 3).as_millis();
+        let penalty = |millis| {
+            silence.record_review(after(millis));
+            silence.penalty(after(millis)).as_millis()
+        };
         let send = |millis| {
             silence.record_pick(after(millis));
             silence.record_call(after(millis));
@@ -411,9 +466,9 @@ mod tests {
         send(0);
         assert_eq!([400, 600].map(penalty), [400, 0]);
         send(600);
-        assert_eq!([700, 5000, 10_500, 10_600].map(penalty), [700, 5000, 10_000, 0]);
-        send(10_600);
-        assert_eq!([40_000, 43_000].map(penalty), [10_000, 0]);
+        assert_eq!([700, 2000, 11_900, 12_000].map(penalty), [700, 2000, 10_000, 0]);
+        send(12_000);
+        assert_eq!(penalty(40_000), 10_000);
         silence.record_life();
         assert_eq!(penalty(40_000), 0);
     }

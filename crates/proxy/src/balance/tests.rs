@@ -347,12 +347,14 @@ fn silent(id: usize, latency: Option<Duration>, calls: u32, sent: Duration) -> F
 }
 
 #[test]
-fn calls_leave_the_zone_of_a_stalled_endpoint_until_a_verdict_is_due() {
+fn calls_leave_the_zone_of_a_stalled_endpoint() {
     let sent = Duration::from_secs(100);
     let (quick, slow) = (Some(Duration::from_millis(5)), Some(Duration::from_millis(1300)));
     let local = |latency, calls| (Tier::default(), silent(0, latency, calls, sent));
     let far = Tier { distance: Distance::Far, ..Tier::default() };
     let remote = |calls| (far, silent(1, quick, calls, sent));
+    let unproven = |calls| (far, silent(1, None, calls, sent));
+    let long = Some(Duration::from_secs(30));
     let neighbor = (Tier::default(), fake(2, 1));
     for (case, members, millis, key, expected) in [
         ("hung", vec![local(quick, 2), remote(0)], 20, None, 1),
@@ -362,8 +364,12 @@ fn calls_leave_the_zone_of_a_stalled_endpoint_until_a_verdict_is_due() {
         ("slow", vec![local(slow, 8), remote(0)], 2000, None, 0),
         ("one long poll", vec![local(quick, 1), remote(0)], 1000, None, 0),
         ("two long polls", vec![local(quick, 2), remote(0)], 1000, None, 0),
-        ("long polls that are not suspect", vec![local(quick, 8), remote(0)], 3000, None, 0),
-        ("a protocol without answers", vec![local(None, 8), remote(0)], 1000, None, 0),
+        ("hung without a verdict", vec![local(quick, 3), remote(0)], 60_000, None, 1),
+        ("hung after a long poll", vec![local(long, 3), remote(0)], 61_000, None, 1),
+        ("hung from the start", vec![local(None, 3), unproven(0)], 1500, None, 1),
+        ("only long polls", vec![local(long, 8), remote(0)], 30_000, None, 0),
+        ("a burst at the start", vec![local(None, 8), unproven(0)], 1000, None, 0),
+        ("a protocol without answers", vec![local(None, 8), unproven(1)], 60_000, None, 0),
         ("all are silent", vec![local(quick, 3), remote(3)], 1000, None, 0),
         ("a spare", vec![local(quick, 3), (far, fake(1, 0))], 1000, None, 0),
         ("a session", vec![local(quick, 3), remote(0)], 1000, Some(7), 0),

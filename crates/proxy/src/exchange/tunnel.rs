@@ -3,6 +3,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -148,11 +149,19 @@ impl Tunnel {
                 tracing::debug!(%service, %instance, reason, "connection closed");
             }
         }
+        let is_dropped = turns.is_some_and(|turns| turns.is_dropped);
         picked.release();
-        if verdict == Some(Verdict::BadIfReset) {
+        if is_dropped
+            && down.end == Some(Break::Closed)
+            && verdict != Some(Verdict::Certain(Outcome::Bad))
+        {
+            upstream.record_tunnel(&picked.target, Outcome::Bad);
+        } else if verdict == Some(Verdict::BadIfReset) {
             let is_reset = up.is_refused || instance.stream.is_reset_within(RESET_WAIT).await;
-            upstream
-                .record_tunnel(&picked.target, if is_reset { Outcome::Bad } else { Outcome::Open });
+            // Where answers are usual, a connection without one does not show that the instance works.
+            let has_answers = upstream.comparison.instances_answer.load(Ordering::Relaxed);
+            let orderly = if has_answers { Outcome::Neutral } else { Outcome::Open };
+            upstream.record_tunnel(&picked.target, if is_reset { Outcome::Bad } else { orderly });
         }
         if result.is_err() || !up.is_orderly() || !down.is_orderly() {
             Box::pin(async { tokio::join!(client.stream.reset(), instance.stream.reset()) }).await;

@@ -54,6 +54,8 @@ pub(super) struct Turns<'t> {
     has_instance_spoken: bool,
     /// The client had left before the instance was connected, so any answer is too late.
     has_client_left_early: bool,
+    /// The instance has closed without a byte while the client waited, as it has several times in a row.
+    pub is_dropped: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,6 +78,7 @@ impl<'t> Turns<'t> {
             client,
             has_instance_spoken: false,
             has_client_left_early: false,
+            is_dropped: false,
         };
         if upstream.comparison.instances_greet.load(Ordering::Relaxed) {
             turns.begin_call(now);
@@ -105,7 +108,9 @@ impl<'t> Turns<'t> {
     }
 
     pub(super) fn instance_spoke(&mut self, now: Duration) {
-        self.has_instance_spoken = true;
+        if !std::mem::replace(&mut self.has_instance_spoken, true) {
+            self.upstream.comparison.instances_answer.store(true, Ordering::Relaxed);
+        }
         if self.unused_since.take().is_some_and(|at| now.saturating_sub(at) < PROMPT_GREETING) {
             self.upstream.comparison.instances_greet.store(true, Ordering::Relaxed);
         }
@@ -130,11 +135,23 @@ impl<'t> Turns<'t> {
         }
     }
 
+    fn has_protocol_answers(&self) -> bool {
+        self.upstream.comparison.instances_answer.load(Ordering::Relaxed)
+    }
+
     /// Even a deadlocked app may follow the close of a client that has given up, so that is no sign of life.
     pub(super) fn instance_closed(&mut self) {
-        let has_given_up = matches!(self.client, ClientState::MayHaveGivenUp(_));
-        if self.waiting_since.take().is_some() && !has_given_up {
-            self.target.load.silence.record_life();
+        let silence = &self.target.load.silence;
+        if self.waiting_since.take().is_some() {
+            match self.client {
+                ClientState::MayHaveGivenUp(_) => {}
+                // One such close proves nothing: PostgreSQL ends a cancel request like that.
+                ClientState::Open if !self.has_instance_spoken && self.has_protocol_answers() => {
+                    silence.record_error();
+                    self.is_dropped = silence.is_failing();
+                }
+                ClientState::Open | ClientState::Closed => silence.record_life(),
+            }
         }
         self.count_if_answer_was_due();
     }
@@ -142,11 +159,11 @@ impl<'t> Turns<'t> {
     /// Ends a connection that does not show whether an answer was due.
     pub(super) fn count_if_answer_was_due(&mut self) {
         let silence = &self.target.load.silence;
-        // The instance's other calls do: it is suspect, or it used to answer, and had left several in a
+        // The instance's other calls do: it is suspect, or the protocol has answers, and it had left several in a
         // row unanswered before this one. A single one proves nothing, because some clients only write.
         let has_failed = silence.is_suspect()
             || !self.has_instance_spoken
-                && silence.has_ever_answered()
+                && self.has_protocol_answers()
                 && silence.is_queued(self.client_spoke_at);
         if has_failed {
             self.count_if_given_up();
@@ -179,6 +196,7 @@ impl<'t> Turns<'t> {
     pub(super) fn count_if_given_up(&mut self) {
         if let ClientState::MayHaveGivenUp(waited) = self.client {
             self.client = ClientState::Closed;
+            self.target.load.silence.record_release();
             self.upstream.meter.recent.failed(self.upstream.now(), &GaveUp(waited));
         }
     }

@@ -106,3 +106,32 @@ async fn a_deadlocked_tcp_instance_is_suspect_although_it_follows_each_close() {
     futures::future::join_all((0..30).map(|_| call())).await;
     wait_for_suspects(&harness, 1).await;
 }
+
+#[tokio::test]
+async fn a_tcp_instance_that_keeps_closing_without_an_answer_is_ejected_if_answers_are_usual() {
+    for has_answers in [true, false] {
+        let dropping = App::tcp("one", |mut stream| async move {
+            stream.read_u8().await.unwrap();
+        });
+        let other = App::tcp("two", move |mut stream| async move {
+            let byte = stream.read_u8().await.unwrap();
+            if has_answers {
+                stream.write_u8(byte).await.unwrap();
+            }
+        });
+        let (dropping, other) = (dropping.await, other.await);
+        let config = UpstreamConfig { balance: Policy::RoundRobin, ..upstream(Protocol::Tcp) };
+        let harness = Harness::with(config, &[&dropping, &other]).await;
+        harness.wait_for_instances(2).await;
+        for _ in 0..20 {
+            let mut client = TcpStream::connect(harness.addr).await.unwrap();
+            client.write_u8(1).await.unwrap();
+            client.read_to_end(&mut Vec::new()).await.unwrap();
+        }
+        let calls = || harness.proxy.calls(&|_| true).remove(0);
+        eventually("the connections have ended", async || calls().connections == 0).await;
+        let ejected = calls().instances.into_iter().filter(|it| it.is_ejected).map(|it| it.id);
+        assert_eq!(Vec::from_iter(ejected), Vec::from_iter(has_answers.then_some("one")));
+        assert_eq!(calls().counts.errors >= 5, has_answers);
+    }
+}

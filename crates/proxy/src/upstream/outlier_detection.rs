@@ -58,7 +58,9 @@ impl Upstream {
         match outcome {
             Outcome::Bad => {
                 target.load.observe_error(self.now(), Duration::ZERO);
-                self.meter.recent.failed(self.now(), &"an instance closed the connection at once");
+                self.meter
+                    .recent
+                    .failed(self.now(), &"an instance closed the connection without an answer");
             }
             // No other result follows for a tunnel.
             Outcome::Open => target.load.observe_result(true),

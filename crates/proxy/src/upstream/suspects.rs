@@ -36,6 +36,8 @@ pub(crate) struct Comparison {
     next_review: AtomicU64,
     /// The instances of a TCP upstream speak first, as MySQL does. A new connection is then a call.
     pub instances_greet: AtomicBool,
+    /// An instance of a TCP upstream has answered, so its protocol is not one that only writes.
+    pub instances_answer: AtomicBool,
 }
 
 impl Upstream {
@@ -103,7 +105,9 @@ impl Upstream {
             if verdict == Verdict::Spared {
                 target.load.observe_at_least(now, PAUSE);
             }
-            if !target.load.silence.set_suspect(verdict == Verdict::Suspect) {
+            let has_changed = target.load.silence.set_suspect(verdict == Verdict::Suspect);
+            target.load.silence.record_review(now);
+            if !has_changed {
                 continue;
             }
             let (service, instance) = (&self.label, target.address());
