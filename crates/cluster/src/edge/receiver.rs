@@ -251,7 +251,9 @@ impl ReplicationReceiver {
         let Session { source, has_synced, stream, .. } = session;
         drop(stream);
         let selector = &self.sources.selector;
-        if !has_synced {
+        // A break of the network during a long transfer of the keys is no fault of the source.
+        let is_break = self.applier.has_catalog_first() && matches!(error, SourceError::Silent(_));
+        if !has_synced && !is_break {
             selector.record_useless_stream(source.addr);
         }
         match &error {
