@@ -20,7 +20,7 @@ use crate::edge_routes::requests::{self, Outcome, Sample};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const NO_SESSION: &str = "00000000-0000-0000-0000-0000000000fe";
-const ADMIN: [(&str, &str); 38] = [
+const ADMIN: [(&str, &str); 39] = [
     ("GET", "/"),
     ("GET", "/ui/"),
     ("GET", "/livez"),
@@ -59,6 +59,7 @@ const ADMIN: [(&str, &str); 38] = [
     ("DELETE", "/admin/revoke/none"),
     ("GET", "/admin/exclusions"),
     ("GET", "/admin/acl"),
+    ("POST", "/admin/acl/last-import"),
 ];
 
 /// A server and an edge with policies, each with an audit log.

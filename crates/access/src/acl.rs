@@ -161,6 +161,8 @@ pub enum AclChange {
     /// Sent from feature level 5 on, like the next one.
     TokenName(AclId, Option<Arc<String>>),
     KeyListPolicy(bool),
+    /// Sent from feature level 9 on.
+    LastImport(Option<u64>),
 }
 
 /// The ids of rows by their names. While the changes of a restore are applied, two rows may have the
@@ -194,6 +196,7 @@ pub struct Acl {
     pub(super) auth_methods: AuthMethods,
     token_names: OrdMap<AclId, Arc<String>>,
     key_list_policy: bool,
+    last_import: Option<u64>,
     /// Derived: the parsed rules of the policies.
     rules: OrdMap<AclId, Arc<Rules>>,
     /// Derived: the policies and the roles by name.
@@ -267,6 +270,12 @@ impl Acl {
         self.key_list_policy
     }
 
+    /// Returns the random id of the last import from Consul that has granted rights. By it, an importer
+    /// tells whether its record of earlier imports is complete.
+    pub fn last_import(&self) -> Option<u64> {
+        self.last_import
+    }
+
     pub fn auth_methods(&self) -> &AuthMethods {
         &self.auth_methods
     }
@@ -331,6 +340,7 @@ impl Acl {
             .chain(self.auth_methods.changes().map(AclChange::AuthMethod))
             .chain(puts(&self.token_names, AclChange::TokenName))
             .chain(self.key_list_policy.then_some(AclChange::KeyListPolicy(true)))
+            .chain(self.last_import.map(|id| AclChange::LastImport(Some(id))))
     }
 
     /// Returns the changes that turn an older version of the tables into this one.
@@ -346,6 +356,10 @@ impl Acl {
             .chain(
                 (self.key_list_policy != old.key_list_policy)
                     .then_some(AclChange::KeyListPolicy(self.key_list_policy)),
+            )
+            .chain(
+                (self.last_import != old.last_import)
+                    .then_some(AclChange::LastImport(self.last_import)),
             )
     }
 
@@ -369,6 +383,7 @@ impl Acl {
             AclChange::AuthMethod(change) => self.auth_methods.apply_change(change),
             AclChange::TokenName(id, name) => _ = put_row(&mut self.token_names, id, name.as_ref()),
             AclChange::KeyListPolicy(is_enabled) => self.key_list_policy = *is_enabled,
+            AclChange::LastImport(id) => self.last_import = *id,
         }
     }
 

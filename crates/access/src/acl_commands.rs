@@ -137,6 +137,8 @@ pub enum AclCommand {
     },
     /// Like `TokenDelete`, but no revocation: an existing token is marked as importable again.
     WithdrawToken(AclId),
+    /// Sets [`Acl::last_import`].
+    BeginImport(u64),
 }
 
 impl AclCommand {
@@ -167,6 +169,7 @@ impl AclCommand {
             AclCommand::ImportToken { .. } | AclCommand::WithdrawToken(_) => {
                 Feature::ImportedTokens.level()
             }
+            AclCommand::BeginImport(_) => Feature::LastImport.level(),
             AclCommand::AuthMethod(_) => Feature::AuthMethods.level(),
             _ => 0,
         }
@@ -246,6 +249,7 @@ impl Acl {
                 Err(E::Bootstrapped(self.switch.bootstrapped))
             }
             AclCommand::Bootstrap(put) | AclCommand::Reset(put) => self.bootstrap(put, when),
+            AclCommand::BeginImport(id) => Ok(single_change(AclChange::LastImport(Some(*id)))),
             AclCommand::PolicyPut(put) => self.put_policy(put, when),
             AclCommand::PolicyDelete(id) => self.delete_policy(*id),
             AclCommand::RolePut(put) => self.put_role(put, when),

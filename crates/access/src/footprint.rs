@@ -137,7 +137,7 @@ impl Footprint for AclChange {
             AclChange::AuthMethod(AuthMethodChange::Rule(_, row)) => row.footprint(),
             // A token's footprint includes these names.
             AclChange::AuthMethod(AuthMethodChange::Token(..)) | AclChange::TokenName(..) => 0,
-            AclChange::Switch(_) | AclChange::KeyListPolicy(_) => 0,
+            AclChange::Switch(_) | AclChange::KeyListPolicy(_) | AclChange::LastImport(_) => 0,
         }
     }
 }

@@ -104,6 +104,9 @@ pub struct AclSettings {
     /// True if listing keys needs the level `list`.
     #[serde(default)]
     pub key_list_policy: bool,
+    /// The id of the last import from Consul that has granted rights.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_import: Option<u64>,
     /// The cluster's, which decides what ACL objects can contain. None: an older release.
     pub feature_level: Option<u32>,
 }

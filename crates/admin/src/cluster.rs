@@ -35,7 +35,7 @@ pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
     router.route_layer(from_fn_with_state(parts.clone(), refer_to_server))
 }
 
-fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 18] {
+fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 19] {
     let limiter = snapshot::limiter();
     let snapshot = get(snapshot::save).put(snapshot::restore).layer(limiter.clone());
     [
@@ -54,6 +54,7 @@ fn endpoints() -> [(&'static str, MethodRouter<Arc<AdminParts>>); 18] {
         ("/admin/revoke/{node}", post(servers::revoke).delete(servers::undo_revoke)),
         ("/admin/exclusions", get(servers::list_exclusions)),
         ("/admin/acl", get(acl::show).post(acl::switch)),
+        ("/admin/acl/last-import", post(acl::begin_import)),
         ("/admin/agent-ca", get(agent_ca::show)),
         ("/admin/agent-ca/rotate", post(agent_ca::rotate)),
         ("/admin/agent-ca/finish", post(agent_ca::finish)),

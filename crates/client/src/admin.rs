@@ -44,6 +44,10 @@ impl Client {
         self.send_json(Method::POST, "/admin/acl", request).await?.json()
     }
 
+    pub async fn set_last_import(&self, id: u64) -> Result<Document<AclSettings>> {
+        self.send_json(Method::POST, "/admin/acl/last-import", &id).await?.json()
+    }
+
     /// Returns whether the cluster's feature level has the feature.
     pub async fn supports(&self, feature: Feature) -> Result<bool> {
         Ok(self.acl_settings().await?.feature_level >= Some(feature.level()))

@@ -111,6 +111,8 @@ pub enum Feature {
     LeaderPermissions,
     /// `LinkErrorKind::Denied`.
     DeniedServices,
+    /// `AclCommand::BeginImport`.
+    LastImport,
 }
 
 impl Feature {
@@ -138,7 +140,7 @@ impl Feature {
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
             | ReturningServers | Surveys | BackupTime => 8,
             RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup
-            | EndedApps | TakenAddress | LeaderPermissions | DeniedServices => 9,
+            | EndedApps | TakenAddress | LeaderPermissions | DeniedServices | LastImport => 9,
         }
     }
 }
@@ -202,6 +204,7 @@ mod tests {
             (TakenAddress, 9),
             (LeaderPermissions, 9),
             (DeniedServices, 9),
+            (LastImport, 9),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

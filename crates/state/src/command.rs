@@ -272,6 +272,7 @@ impl Command {
                 ReplacementSource::BackupData(_) => Feature::RestoreKeepsAccess.level(),
                 _ => Feature::Replace.level(),
             },
+            Command::Acl(import @ AclCommand::BeginImport(_)) => import.level(),
             Command::Slot(..) => Feature::Slots.level(),
             Command::Link(_) => Feature::Links.level(),
             Command::Capacity(..) => Feature::Capacity.level(),

@@ -206,6 +206,44 @@ fn an_import_without_its_record_revives_nothing_unless_asked() {
 
 #[test]
 #[ignore = "needs Consul"]
+fn an_outdated_record_revives_nothing_that_another_import_has_brought() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let with_record = |name: &str, flags: &[&str]| {
+        let state = setup.dir.path().join(name);
+        import(&setup, &[&["--force", "--state", state.to_str().unwrap()], flags].concat())
+    };
+    let origins = |name: &str| setup.dir.path().join(format!("{name}.origins"));
+    for name in ["first", "second"] {
+        setup.create_policy(name, &reads(name));
+        with_record("old", &[]).expect("the only record is complete");
+    }
+    std::fs::copy(origins("old"), origins("new")).unwrap();
+    let policy = format!("/v1/acl/policy/{}", setup.create_policy("third", &reads("a")));
+    let query = json!({ "Name": "q", "Token": TOKEN, "Service": { "Service": "web" } });
+    let created = consul.post("/v1/query", query.to_string()).unwrap().json();
+    let query = format!("/v1/query/{}", created["ID"].as_str().unwrap());
+    with_record("new", &[]).expect("a copy of the record is complete too");
+
+    assert_eq!(remora.delete(&policy).unwrap().status, 200);
+    assert_eq!(remora.delete(&query).unwrap().status, 200);
+    assert_has(&with_record("old", &["--no-acls"]).unwrap_err(), &["query q", "--with-access"]);
+    assert_ne!(remora.get(&query).unwrap().status, 200);
+    assert_eq!(consul.delete(&query).unwrap().status, 200);
+    with_record("old", &["--no-acls"]).unwrap();
+    assert_has(&with_record("old", &[]).unwrap_err(), &["policy third", "--with-access"]);
+    assert_ne!(remora.get(&policy).unwrap().status, 200);
+
+    // Once both sides are equal, the record is complete again.
+    assert_eq!(consul.delete(&policy).unwrap().status, 200);
+    with_record("old", &[]).unwrap();
+    setup.create_policy("fourth", &reads("b"));
+    with_record("old", &[]).unwrap();
+}
+
+#[test]
+#[ignore = "needs Consul"]
 fn a_query_gets_consuls_token_again_only_if_consul_alone_changes_it() {
     let setup = Setup::new();
     let _consul = setup.start_consul();

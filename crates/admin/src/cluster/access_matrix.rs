@@ -12,7 +12,7 @@ use super::endpoints;
 use super::tests::{Harness, harness};
 
 /// Each endpoint with its methods and a request body.
-const ENDPOINTS: [(&str, &str, &str); 21] = [
+const ENDPOINTS: [(&str, &str, &str); 22] = [
     ("/admin/snapshot", "GET PUT", ""),
     ("/admin/snapshot/saved", "POST", ""),
     ("/admin/snapshot/preview", "PUT", ""),
@@ -32,6 +32,7 @@ const ENDPOINTS: [(&str, &str, &str); 21] = [
     // Both bodies are invalid, so ACLs stay enabled for the requests that follow.
     ("/admin/acl", "POST", "{\"enabled\": \"perhaps\"}"),
     ("/admin/acl", "POST", "["),
+    ("/admin/acl/last-import", "POST", "1"),
     ("/admin/agent-ca", "GET", ""),
     ("/admin/agent-ca/rotate", "POST", "{}"),
     ("/admin/agent-ca/finish", "POST", "{}"),

@@ -24,6 +24,7 @@ pub(super) async fn show(parts: AdminState) -> Result<Json<AclSettings>> {
         policies: acl.policies().count(),
         roles: acl.roles().count(),
         key_list_policy: acl.key_list_policy(),
+        last_import: acl.last_import(),
         feature_level: Some(state.identity().level),
     }))
 }
@@ -45,6 +46,15 @@ pub(super) async fn switch(parts: AdminState, body: RequestBody) -> Result<Json<
     let command = if request.enabled { enable_acls(default) } else { AclCommand::Disable };
     parts.cluster.decide(Command::Acl(command)).await?;
     tracing::warn!(enabled = request.enabled, "ACLs enabled or disabled");
+    show(parts).await
+}
+
+/// Stores the id with which an import from Consul begins to grant rights.
+pub(super) async fn begin_import(
+    parts: AdminState,
+    body: RequestBody,
+) -> Result<Json<AclSettings>> {
+    parts.cluster.decide(Command::Acl(AclCommand::BeginImport(parse(&body)?))).await?;
     show(parts).await
 }
 

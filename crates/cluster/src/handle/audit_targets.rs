@@ -74,7 +74,8 @@ fn acl_target(command: &AclCommand) -> Option<String> {
         AclCommand::Enable { .. }
         | AclCommand::Disable
         | AclCommand::Expire
-        | AclCommand::KeyListPolicy(_) => return None,
+        | AclCommand::KeyListPolicy(_)
+        | AclCommand::BeginImport(_) => return None,
         AclCommand::NamedTokenPut { token, .. } | AclCommand::ImportToken { token, .. } => {
             format!("token:{}", token.accessor)
         }

@@ -61,5 +61,6 @@ fn affects(caller: &Caller, old: &Acl, new: &Acl) -> bool {
         }
         // The tokens that it revokes are changes of their own.
         AclChange::AuthMethod(_) | AclChange::TokenName(..) => false,
+        AclChange::LastImport(_) => false,
     })
 }

@@ -24,7 +24,7 @@ use super::origins::Origins;
 use super::target::{Obstacles, Target};
 use crate::report::{Report, omitted};
 use read::Side;
-use revocations::Deletions;
+use revocations::{Deletions, Revocation};
 use select::{Reason, Selection, select};
 
 pub(super) use plan::{Mode, plan};
@@ -232,7 +232,7 @@ pub(super) async fn compare(
         }
         let cause = revocations::find(item, &present, &items, copied, origins, allows);
         if cause.is_some() || !matches!(present.action(item), Action::Keep(_)) {
-            let cause = cause.unwrap_or(CHANGED);
+            let cause = cause.map_or(CHANGED, Revocation::message);
             let rejection = rejections.get(&(item.kind, item.id.clone()));
             report.differ(item.label(), rejection.map_or(cause, String::as_str));
         }

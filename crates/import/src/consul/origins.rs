@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+use remora_lifecycle::rng;
+
 use super::client::Consul;
 use super::items::{Action, Item, Kind, Present};
 use super::state_file;
@@ -28,6 +30,13 @@ pub(super) struct Origins {
     /// The digests of the items whose creation is planned, or was interrupted.
     #[serde(default)]
     pending: BTreeMap<String, Vec<u8>>,
+    /// The id of the last import that the cluster has shown, and that of the next one, which it may
+    /// have stored without a response.
+    #[serde(default)]
+    import_ids: [u64; 2],
+    /// An import with another record has run, and may have brought items that this one lacks.
+    #[serde(default)]
+    pub(super) is_outdated: bool,
     /// Remora's index before the first import. The servers' older records are those of a rehearsal.
     #[serde(default)]
     pub(super) start: u64,
@@ -110,12 +119,31 @@ impl Origins {
         state_file::save(&self.path, self)
     }
 
+    /// Takes note of the cluster's last import, which outdates this record unless it was its own.
+    pub(super) fn observe_last_import(&mut self, id: u64) {
+        if id == self.import_ids[1] {
+            self.import_ids.reverse();
+        } else if id != self.import_ids[0] {
+            (self.import_ids[0], self.is_outdated) = (id, true);
+        }
+    }
+
+    /// Returns the id for the next import, to be saved before the cluster gets it.
+    pub(super) fn draw_import_id(&mut self) -> u64 {
+        self.import_ids[1] = rng::random();
+        self.import_ids[1]
+    }
+
     pub(super) fn has_kind(&self, kind: Kind) -> bool {
         self.items.iter().any(|name| name.starts_with(kind.words().0))
     }
 
     pub(super) fn has(&self, item: &Item) -> bool {
         self.items.contains(&name(item))
+    }
+
+    pub(super) fn was_copied(&self, item: &Item) -> bool {
+        self.versions.contains_key(&name(item))
     }
 
     /// Returns whether Consul's item is as it was last copied.
@@ -125,7 +153,7 @@ impl Origins {
 
     /// Returns whether Consul's item was copied, and has changed since.
     pub(super) fn has_changed(&self, item: &Item) -> bool {
-        self.versions.contains_key(&name(item)) && !self.is_current(item)
+        self.was_copied(item) && !self.is_current(item)
     }
 
     /// Returns whether Consul's item grants rights, and its copy was deleted in Remora. One that a
@@ -133,7 +161,7 @@ impl Origins {
     pub(super) fn is_revoked(&self, item: &Item, in_remora: &Present<'_>) -> bool {
         item.grants_rights()
             && in_remora.find(item).is_none()
-            && self.versions.contains_key(&name(item))
+            && self.was_copied(item)
             && !self.is_renamed(item, in_remora)
     }
 
@@ -150,7 +178,7 @@ impl Origins {
         // The record of 0.4.0 has no counterparts, so any difference may be an edit.
         let Some(copy) = self.counterparts.get(&name(item)) else {
             let differs = !matches!(in_remora.action(item), Action::Keep(_));
-            return item.grants_rights() && self.versions.contains_key(&name(item)) && differs;
+            return item.grants_rights() && self.was_copied(item) && differs;
         };
         // The index of a query is unknown if the import was interrupted right after its write.
         let is_known = item.kind != Kind::Query || copy.modified != 0;

@@ -124,7 +124,12 @@ pub(super) fn restore(change_set: &mut ChangeSet<'_>, base: &State, backup: &Sta
     let rules_gone = rules_gone.map(|gone| AuthMethodChange::Rule(gone.id, None));
     change_set.extend(methods_gone.chain(rules_gone).map(AclChange::AuthMethod).map(Change::Acl));
     for gone in then.changes_since(now) {
-        if matches!(gone, AclChange::TokenName(_, None) | AclChange::KeyListPolicy(false)) {
+        if matches!(
+            gone,
+            AclChange::TokenName(_, None)
+                | AclChange::KeyListPolicy(false)
+                | AclChange::LastImport(None)
+        ) {
             change_set.push(Change::Acl(gone));
         }
     }

@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 
 use remora_admin_api::AgentStatus;
+use remora_model::Feature;
 use remora_text::printable;
 
 use super::super::client::Consul;
@@ -10,6 +11,7 @@ use super::super::items::{Action, Item, Kind, Present};
 use super::super::origins::Origins;
 use super::super::target::{Obstacles, Target, lines};
 use super::read::Side;
+use super::revocations::Revocation;
 use super::select::{Reason, Selection};
 use super::{
     CHANGED, GONE, LINKED, Scope, extra, gains, names, omit_item, read_both, report_omissions,
@@ -57,6 +59,8 @@ pub(in crate::consul) struct Plan {
     /// What came from Consul and is gone there.
     pub(super) deletions: Vec<Item>,
     pub(super) enables_key_list_policy: bool,
+    /// The cluster can store the id of this import.
+    pub(super) stores_import_id: bool,
 }
 
 impl Plan {
@@ -95,19 +99,22 @@ pub(in crate::consul) async fn plan(
         own,
     };
 
-    let unrecorded = selection.copied.iter().filter(|item| !origins.has(item));
-    let has_gaps = extra::shows_earlier_import(&planner.present, unrecorded);
-    // An import with `--no-acls` records only queries, which says nothing about the ACLs.
-    let is_recorded = origins.has_kind(if has_tokens { Kind::Token } else { Kind::Query });
-    let is_record_lost = has_gaps && !is_recorded;
-    // With `--no-acls`, the tokens that would show an earlier import are not read.
-    let may_be_lost = !is_recorded && !has_tokens && target.settings.has_acls;
-    // A follower must not stop for a token that an operator has copied by hand.
-    if is_record_lost || may_be_lost || has_gaps && !mode.follows() {
-        planner.check_unrecorded(origins)?;
-    }
+    // Read after the items, so that it covers every import that has brought one of them.
+    let settings = target.api.acl_settings().await?;
+    settings.last_import.inspect(|id| origins.observe_last_import(*id));
+    let record = planner.assess_record(origins, has_tokens);
+    let doubtful = planner.find_doubtful(record, origins);
+    // A follower that has a record goes on with the other items, so that revocations still arrive.
+    ensure!(
+        doubtful.is_empty() || mode.follows() && record == Record::Outdated,
+        "nothing was imported: {}",
+        explain_doubt(&doubtful)
+    );
+    obstacles.refusals.extend((!doubtful.is_empty()).then(|| explain_doubt(&doubtful)));
+    // An import with `--no-acls` has not seen all that the record may lack.
+    origins.is_outdated &= !has_tokens || !doubtful.is_empty();
     obstacles.refusals.extend(names::refusals(&items, &selection));
-    let deletions = planner.plan_deletions(origins, is_record_lost, report);
+    let deletions = planner.plan_deletions(origins, record, report);
     planner.check_left_out(&deletions, origins, obstacles, report);
     report_omissions(&selection, report);
     if has_tokens
@@ -120,12 +127,14 @@ pub(in crate::consul) async fn plan(
     if origins.enter_history(history) {
         planner.review_after_restore(origins);
     }
-    if has_tokens && !is_recorded && !has_gaps {
+    if has_tokens && record == Record::New {
         origins.start = index;
     }
     planner.report_revoked(origins, report);
-    let (writes, unchanged) = planner.plan_writes(origins, obstacles);
-    let mut plan = Plan { writes, deletions, enables_key_list_policy };
+    let (writes, unchanged) = planner.plan_writes(&doubtful, origins, obstacles);
+    let stores_import_id =
+        settings.enabled && settings.feature_level >= Some(Feature::LastImport.level());
+    let mut plan = Plan { writes, deletions, enables_key_list_policy, stores_import_id };
     planner.prevent_gains(&mut plan, origins, obstacles);
     for &kind in &scope.kinds {
         let plural = kind.words().1;
@@ -137,6 +146,28 @@ pub(in crate::consul) async fn plan(
         report.tally(plural, copied, unchanged.iter().filter(|of| **of == kind).count());
     }
     Ok(if obstacles.refusals.is_empty() { plan } else { planner.keep_independent(plan) })
+}
+
+/// How much the record knows of what earlier imports have brought.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Record {
+    /// This is the first import.
+    New,
+    Complete,
+    /// An import with another record has run since.
+    Outdated,
+    /// That may have happened.
+    Uncertain,
+    /// It knows none of the items that Remora has from Consul.
+    Lost,
+}
+
+fn explain_doubt(items: &[&Item]) -> String {
+    format!(
+        "no record of an earlier import tells whether these were revoked in Remora. Specify the \
+         --state of that import, or copy them with --with-access, and without --follow:{}",
+        lines(&Vec::from_iter(items.iter().map(|item| item.label())))
+    )
 }
 
 /// Both sides, as one round has read them.
@@ -153,7 +184,7 @@ struct Planner<'a> {
     own: Option<Item>,
 }
 
-impl Planner<'_> {
+impl<'a> Planner<'a> {
     fn is_own(&self, id: &str) -> bool {
         self.own.as_ref().is_some_and(|own| own.id == id)
     }
@@ -178,16 +209,39 @@ impl Planner<'_> {
     fn find_revocation(&self, item: &Item, origins: &Origins) -> Option<&'static str> {
         let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
         let cause = revocations::find(item, &self.present, self.items, copied, origins, allows);
-        cause.filter(|cause| *cause != revocations::EDITED_QUERY || !self.mode.is_trusted())
+        cause
+            .filter(|cause| *cause != Revocation::EditedQuery || !self.mode.is_trusted())
+            .map(Revocation::message)
     }
 
     fn note(&self, text: &str) {
         self.target.console.note(&printable(text));
     }
 
+    fn assess_record(&self, origins: &Origins, has_tokens: bool) -> Record {
+        // An import below feature level 9 has stored no id, and shows only by its items.
+        let unrecorded = self.selection.copied.iter().filter(|item| !origins.has(item));
+        let has_gaps = extra::shows_earlier_import(&self.present, unrecorded);
+        // An import with `--no-acls` records only queries, which says nothing about the ACLs.
+        let is_empty = !origins.has_kind(if has_tokens { Kind::Token } else { Kind::Query });
+        match (is_empty, has_gaps) {
+            (true, true) => Record::Lost,
+            _ if origins.is_outdated => Record::Outdated,
+            // With `--no-acls`, the tokens that would show an earlier import are not read.
+            (true, false) if !has_tokens && self.target.settings.has_acls => Record::Uncertain,
+            (true, false) => Record::New,
+            // A follower must not stop for a token that an operator has copied by hand.
+            (false, true) if !self.mode.follows() => Record::Uncertain,
+            (false, _) => Record::Complete,
+        }
+    }
+
     /// Without the record of the earlier import, what Remora lacks or has narrowed may be new in Consul,
     /// or revoked in Remora. Only the operator knows which.
-    fn check_unrecorded(&self, origins: &Origins) -> Result<()> {
+    fn find_doubtful(&self, record: Record, origins: &Origins) -> Vec<&'a Item> {
+        if matches!(record, Record::New | Record::Complete) || self.mode.is_trusted() {
+            return Vec::new();
+        }
         let (copied, allows) = (&self.selection.copied, self.target.allows_by_default);
         let may_revive = |item: &&Item| match self.action(item, origins) {
             Action::Keep(_) => false,
@@ -199,29 +253,16 @@ impl Planner<'_> {
             }
             Action::Replace(_) => item.grants_rights(),
         };
-        let labels: Vec<String> = copied.iter().filter(may_revive).map(Item::label).collect();
-        ensure!(
-            labels.is_empty() || self.mode.is_trusted(),
-            "nothing was imported: no record of an earlier import tells whether these were revoked \
-             in Remora. Specify the --state of that import, or copy them with --with-access, and \
-             without --follow:{}",
-            lines(&labels)
-        );
-        Ok(())
+        copied.iter().filter(|item| !origins.was_copied(item)).filter(may_revive).collect()
     }
 
     /// Returns the imported items that Consul no longer has, and reports the others that it lacks.
-    fn plan_deletions(
-        &self,
-        origins: &Origins,
-        is_record_lost: bool,
-        report: &mut Report,
-    ) -> Vec<Item> {
+    fn plan_deletions(&self, origins: &Origins, record: Record, report: &mut Report) -> Vec<Item> {
         let (items, copied) = (self.items, &self.selection.copied);
         let extra = extra::only_in_remora(items, copied);
         let mut gone = Vec::new();
         for item in extra.iter().copied().filter(|item| !self.is_own(&item.id)) {
-            if is_record_lost {
+            if record == Record::Lost {
                 report.differ(item.label(), UNKNOWN);
             } else if !origins.has(item) {
                 report.skip(item.label(), "it was created in Remora");
@@ -311,6 +352,7 @@ impl Planner<'_> {
     /// Returns the writes, and the kind of each item that needs none.
     fn plan_writes(
         &self,
+        doubtful: &[&Item],
         origins: &mut Origins,
         obstacles: &mut Obstacles,
     ) -> (Vec<(Item, Action)>, Vec<Kind>) {
@@ -324,6 +366,7 @@ impl Planner<'_> {
             }
             // Also with `--force`, which is the remedy for every other difference.
             if self.find_revocation(item, origins).is_some()
+                || doubtful.contains(&item)
                 || self.mode.follows() && !self.may_follow(item, origins, obstacles)
             {
                 continue;

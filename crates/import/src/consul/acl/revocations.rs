@@ -9,13 +9,32 @@ use super::super::items::{Action, Item, Kind, Present};
 use super::super::origins::Origins;
 use super::gains::{self, Policies, Texts};
 
-const DELETED: &str = "it was revoked in Remora, or a restore has removed it: delete it in Consul \
-                       too, or create it again in Remora. No import makes it valid again";
-const EDITED: &str = "it was changed in Remora, and Consul's version could undo a revocation: \
-                      change one of them so that both are equal";
+/// What was done in Remora that an import must not undo.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Revocation {
+    Deleted,
+    Edited,
+    EditedQuery,
+}
 
-pub(super) const EDITED_QUERY: &str = "it was changed in Remora, and Consul's token could undo a \
-                                       revocation: --force --with-access writes Consul's version";
+impl Revocation {
+    pub(super) fn message(self) -> &'static str {
+        match self {
+            Revocation::Deleted => {
+                "it was revoked in Remora, or a restore has removed it: delete it in Consul too, or \
+                 create it again in Remora. No import makes it valid again"
+            }
+            Revocation::Edited => {
+                "it was changed in Remora, and Consul's version could undo a revocation: change one \
+                 of them so that both are equal"
+            }
+            Revocation::EditedQuery => {
+                "it was changed in Remora, and Consul's token could undo a revocation: --force \
+                 --with-access writes Consul's version"
+            }
+        }
+    }
+}
 
 /// Returns why Consul's item must not be written. `items` are Remora's, and `present` is their index.
 pub(super) fn find(
@@ -25,9 +44,9 @@ pub(super) fn find(
     copied: &[Item],
     origins: &Origins,
     allows: bool,
-) -> Option<&'static str> {
+) -> Option<Revocation> {
     if origins.is_revoked(item, present) {
-        return Some(DELETED);
+        return Some(Revocation::Deleted);
     }
     if !origins.is_edited(item, present) {
         return None;
@@ -36,7 +55,7 @@ pub(super) fn find(
     if item.kind == Kind::Query {
         // Queries with different tokens look equal.
         let may_differ = !matches!(action, Action::Keep(_)) || origins.has_changed(item);
-        return may_differ.then_some(EDITED_QUERY);
+        return may_differ.then_some(Revocation::EditedQuery);
     }
     let may_undo_edit = match action {
         Action::Keep(_) | Action::Create => false,
@@ -45,7 +64,7 @@ pub(super) fn find(
         // Whatever its rules, it may have a secret that was replaced.
         Action::Replace(_) => true,
     };
-    may_undo_edit.then_some(EDITED)
+    may_undo_edit.then_some(Revocation::Edited)
 }
 
 /// The policies and roles that were deleted in Remora, and that Consul's items may still link.
@@ -174,7 +193,7 @@ mod tests {
         origins
     }
 
-    fn verdict(item: &Item, items: &[Item], origins: &Origins) -> Option<&'static str> {
+    fn verdict(item: &Item, items: &[Item], origins: &Origins) -> Option<Revocation> {
         find(item, &Present::new(items), items, std::slice::from_ref(item), origins, false)
     }
 
@@ -184,7 +203,7 @@ mod tests {
             let fields = json!({ "ID": "1", "AccessorID": "1", "Name": "a", "Token": "secret" });
             let items = [Item::new(kind, fields)];
             let (item, mut origins) = (&items[0], imported(&items));
-            assert_eq!(verdict(item, &[], &origins), Some(DELETED), "{kind:?}");
+            assert_eq!(verdict(item, &[], &origins), Some(Revocation::Deleted), "{kind:?}");
             assert_eq!(verdict(item, &items, &origins), None, "{kind:?} exists");
             assert_eq!(verdict(item, &[], &Origins::default()), None, "{kind:?} is new");
             origins.set_withdrawn(item);
@@ -202,7 +221,7 @@ mod tests {
         let mut origins = imported(&[item("consul", "old")]);
         origins.set_counterpart(&renamed, "remora", 0);
         assert_eq!(verdict(&renamed, &own, &origins), None);
-        assert_eq!(verdict(&renamed, &[], &origins), Some(DELETED));
+        assert_eq!(verdict(&renamed, &[], &origins), Some(Revocation::Deleted));
         origins.set_withdrawn(&own[0]);
         assert_eq!(verdict(&renamed, &[], &origins), None);
     }
@@ -211,7 +230,7 @@ mod tests {
     fn an_edit_in_remora_is_overwritten_only_by_a_version_that_grants_no_more() {
         let mut origins = imported(&[policy("p", ALL), token("t", &["p"])]);
         for (source, own, expected) in [
-            (ALL, edited(policy("p", APP)), Some(EDITED)),
+            (ALL, edited(policy("p", APP)), Some(Revocation::Edited)),
             (APP, edited(policy("p", APP)), None),
             (ONE, edited(policy("p", APP)), None),
             (ALL, policy("p", APP), None),
@@ -219,10 +238,10 @@ mod tests {
             assert_eq!(verdict(&policy("p", source), &[own], &origins), expected, "{source}");
         }
         let items = [edited(policy("p", APP)), edited(token("t", &[]))];
-        assert_eq!(verdict(&token("t", &["p"]), &items, &origins), Some(EDITED));
+        assert_eq!(verdict(&token("t", &["p"]), &items, &origins), Some(Revocation::Edited));
         let mut rotated = edited(token("t", &[]));
         rotated.body.insert("SecretID".to_owned(), "new".into());
-        assert_eq!(verdict(&token("t", &[]), &[rotated], &origins), Some(EDITED));
+        assert_eq!(verdict(&token("t", &[]), &[rotated], &origins), Some(Revocation::Edited));
         assert_eq!(verdict(&policy("p", ALL), &items, &Origins::default()), None, "a first import");
         origins.set_counterpart(&items[0], &items[0].id, items[0].modified);
         assert_eq!(verdict(&policy("p", ALL), &items, &origins), None, "an import's own update");
@@ -232,9 +251,11 @@ mod tests {
     fn with_a_record_without_counterparts_any_difference_may_be_an_edit() {
         let mut origins = Origins::default();
         origins.set_current(&policy("p", APP));
-        for (source, own, expected) in
-            [(APP, ONE, Some(EDITED)), (ALL, ONE, Some(EDITED)), (ONE, APP, None)]
-        {
+        for (source, own, expected) in [
+            (APP, ONE, Some(Revocation::Edited)),
+            (ALL, ONE, Some(Revocation::Edited)),
+            (ONE, APP, None),
+        ] {
             assert_eq!(verdict(&policy("p", source), &[policy("p", own)], &origins), expected);
         }
     }
@@ -259,10 +280,18 @@ mod tests {
         };
         let origins = imported(&[query("q", "secret")]);
         for (source, own, expected) in [
-            (query("q", "secret"), edited(query("q", "")), Some(EDITED_QUERY)),
-            (query("q", "secret"), edited(query("renamed", "narrow")), Some(EDITED_QUERY)),
-            (query("renamed", "secret"), edited(query("q", "narrow")), Some(EDITED_QUERY)),
-            (query("q", "rotated"), edited(query("q", "narrow")), Some(EDITED_QUERY)),
+            (query("q", "secret"), edited(query("q", "")), Some(Revocation::EditedQuery)),
+            (
+                query("q", "secret"),
+                edited(query("renamed", "narrow")),
+                Some(Revocation::EditedQuery),
+            ),
+            (
+                query("renamed", "secret"),
+                edited(query("q", "narrow")),
+                Some(Revocation::EditedQuery),
+            ),
+            (query("q", "rotated"), edited(query("q", "narrow")), Some(Revocation::EditedQuery)),
             (query("q", "secret"), edited(query("q", "narrow")), None),
             (query("renamed", "secret"), query("q", "secret"), None),
             (query("q", ""), edited(query("q", "narrow")), None),

@@ -32,7 +32,12 @@ pub(in crate::consul) async fn apply(
         }
     }
     plan.deletions.iter().for_each(|item| origins.set_withdrawn(item));
+    let grants_rights = plan.writes.iter().any(|(item, _)| item.grants_rights());
+    let import_id = (grants_rights && plan.stores_import_id).then(|| origins.draw_import_id());
     origins.save()?;
+    if let Some(id) = import_id {
+        target.api.set_last_import(id).await?;
+    }
     if plan.enables_key_list_policy {
         let default_policy = if target.api.acl_settings().await?.default_policy == "allow" {
             DefaultPolicyParam::Allow
