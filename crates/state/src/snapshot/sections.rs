@@ -64,9 +64,10 @@ const DATACENTER: u8 = 24;
 const MAJORITY_CAPACITY: u8 = 25;
 /// Absent if the agents' CA was never rotated.
 const ROTATION: u8 = 26;
-/// Absent below feature level 9. A new kind of row gets its own section, because earlier releases skip
+/// Both are absent below feature level 9. A new kind of row gets its own section, because earlier releases skip
 /// that, while they would take a backup with an unknown row in `NAMES` for damaged.
 const MEMBERS_BY_POLICY: u8 = 27;
+const LAST_IMPORT: u8 = 28;
 /// The server part starts here.
 const HISTORY: u8 = 128;
 /// The versions that a compaction kept. They aren't part of the log, so they have a section of
@@ -144,7 +145,10 @@ pub(super) fn write(
         out.row(AUTOPILOT, &state.autopilot)?;
     }
     if !state.acl.is_untouched() {
-        state.acl.rows().try_for_each(|row| out.row(ACL, &row))?;
+        let kind = |row: &AclChange| {
+            if matches!(row, AclChange::LastImport(_)) { LAST_IMPORT } else { ACL }
+        };
+        state.acl.rows().try_for_each(|row| out.row(kind(&row), &row))?;
     }
     state.member_policies.iter().try_for_each(|row| out.row(MEMBER_POLICIES, &row))?;
     state.names.shared_rows().try_for_each(|row| out.row(NAMES, &row))?;
@@ -287,7 +291,7 @@ impl Tables {
             EVENTS => load(rows, &mut state.events),
             AUTOPILOT => each(rows, |row: AutopilotRow| state.autopilot = row),
             ACCOUNTS => each(rows, |row: UserChange| state.accounts.apply_change(&row)),
-            ACL => each(rows, |row: AclChange| state.acl.apply_change(&row)),
+            ACL | LAST_IMPORT => each(rows, |row: AclChange| state.acl.apply_change(&row)),
             MEMBER_POLICIES => load(rows, &mut state.member_policies),
             NAMES => each(rows, |row: NameChange| state.names.apply(&row, &mut Touch::default())),
             LINKS => each(rows, |(name, row): (Arc<str>, LinkChange)| state.load_link(&name, row)),
