@@ -26,6 +26,8 @@ const STARTUP_LEADER_WAIT: Duration = Duration::from_secs(20);
 /// etcd's text for this error.
 const NO_LEADER: &str = "etcdserver: request timed out";
 
+const STOPPED_APPLYING: &str = "this server lacks the memory or the disk to follow the others";
+
 const IN_PROGRESS: &str = "still in progress";
 
 /// The only check that needs a leader.
@@ -107,7 +109,8 @@ pub async fn ready(
             }
             // Its data may be arbitrarily old.
             Gate::Synced if is_open => problem(&parts.context, subject::REMOVED)
-                .or_else(|| problem(&parts.context, OTHER_CLUSTER)),
+                .or_else(|| problem(&parts.context, OTHER_CLUSTER))
+                .or_else(|| parts.cluster.has_deputy().then(|| STOPPED_APPLYING.to_owned())),
             // Gates do not close again, but an agent can lose its name or a right after its start.
             Gate::Registered if is_open => {
                 problem(&parts.context, subject::NAME_CONFLICT).or_else(|| denial(&parts.context))

@@ -88,6 +88,14 @@ impl ForwardedCall {
         if !frontend.forwarder.is_needed(&Subject::Keys).await? {
             return Ok(None);
         }
+        // The other server would not see the certificate, and would deny what is only unavailable.
+        let cluster = &frontend.cluster;
+        if matches!(credential, Credential::Name(_))
+            && cluster.has_deputy()
+            && cluster.snapshot().accounts().enabled()
+        {
+            return Ok(None);
+        }
         let mut head = head.clone();
         let default_token = default_token(frontend, credential, &head.extensions);
         if let Some(token) =

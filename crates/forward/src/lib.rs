@@ -108,7 +108,9 @@ impl Forwarder {
     /// Returns whether only a server can answer a request about `subject`. An edge that has just
     /// started waits for its state, which tells what it holds.
     pub async fn is_needed(&self, subject: &Subject) -> Result<bool, ReadError> {
-        Ok(self.cluster.may_forward() && !subject.is_held(&*self.cluster.synced().await?))
+        let cluster = &self.cluster;
+        Ok(cluster.may_forward()
+            && (cluster.has_deputy() || !subject.is_held(&*cluster.synced().await?)))
     }
 
     /// Returns the token for a request that has none. An edge adds its own default token to what it

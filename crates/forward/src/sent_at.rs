@@ -7,7 +7,7 @@
 
 use http::{HeaderMap, HeaderName};
 
-use remora_cluster::{Cluster, Consistency, ReadError};
+use remora_cluster::{Cluster, ReadError};
 use remora_model::Revision;
 
 const HEADER: HeaderName = HeaderName::from_static("x-remora-sent-at");
@@ -19,7 +19,7 @@ pub struct SentAt(pub Revision);
 impl SentAt {
     /// Adds the current revision to the headers of a request that is about to be forwarded.
     pub async fn stamp(cluster: &Cluster, headers: &mut HeaderMap) -> Result<(), ReadError> {
-        let revision = cluster.read(Consistency::Linearizable).await?.revision();
+        let revision = cluster.current_revision().await?;
         headers.insert(HEADER, revision.into());
         Ok(())
     }

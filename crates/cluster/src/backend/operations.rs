@@ -106,7 +106,7 @@ impl Operations for Server {
 
     fn apply(&self, command: Command) -> BoxFuture<'_, Result<(Outcome, Revision), ProposeError>> {
         let command = self.authenticator.seal(command);
-        async move { retry::propose_and_wait(self, &self.replica, &command).await }.boxed()
+        async move { retry::propose_and_wait(self, self.followed(), &command).await }.boxed()
     }
 
     fn keep_alive(&self, heartbeat: Heartbeat) -> BoxFuture<'_, Result<TtlStatus, ReadError>> {

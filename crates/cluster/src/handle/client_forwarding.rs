@@ -1,22 +1,31 @@
-//! Connections on which an edge with a view passes its clients' requests on to a server.
+//! Connections on which an edge with a view, or a server that has stopped applying, passes its
+//! clients' requests on to a server.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::time::sleep;
 
 use remora_lifecycle::Shutdown;
-use remora_model::CallError;
+use remora_model::{CallError, Revision};
 use remora_net::Connection;
 use remora_rpc::{BareConnection, BareService, RpcChannel};
 
-use super::Cluster;
+use super::{Cluster, Consistency};
+use crate::backend::Backend;
 use crate::edge::Edge;
 use crate::edge::selector::Selector;
 use crate::peer::calls::RequestError;
 use crate::peer::delivery::Recipient;
+use crate::peer::error::ReadError;
+use crate::server::Server;
+
+/// How often a server that forwards checks whether another server should get the requests.
+const DEPUTY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A connection to a server for clients' requests.
 pub struct ServerConnection {
@@ -29,14 +38,25 @@ pub struct ServerConnection {
 
 impl Cluster {
     /// Returns whether some requests may have to go to a server. That holds for every agent but a
-    /// server: one that holds everything now may lack the memory for it at any time.
+    /// working server: an edge that holds everything now may lack the memory for it at any time.
     pub fn may_forward(&self) -> bool {
         self.backend_slot.with_backend(|backend| backend.edge().is_some()).unwrap_or(true)
+            || self.has_deputy()
+    }
+
+    /// Returns whether this is a server that has stopped applying the log, while another one works.
+    pub fn has_deputy(&self) -> bool {
+        let has_deputy =
+            |backend: &Backend| matches!(backend, Backend::Server(it) if it.deputy().is_some());
+        self.backend_slot.with_backend(has_deputy).unwrap_or(false)
     }
 
     /// Makes one attempt to connect to a server.
     pub fn connect_to_server(&self) -> BoxFuture<'_, io::Result<ServerConnection>> {
         Box::pin(async move {
+            if let Some(server) = self.backend_slot.server() {
+                return connect_to_deputy(server).await;
+            }
             let edge = self.backend_slot.edge().ok_or(io::ErrorKind::Unsupported)?;
             let opened = edge.selector.connect_to_server(|addr| open(&edge, addr)).await;
             let (addr, connection) = opened.map_err(io::Error::other)?;
@@ -65,6 +85,18 @@ impl Cluster {
         if let Some(edge) = self.backend_slot.edge() {
             edge.selector.until_choice(Recipient::Server, |addr| addr.is_none()).await;
         }
+        while self.has_deputy() {
+            sleep(DEPUTY_INTERVAL).await;
+        }
+    }
+
+    /// Returns a revision that covers every write which was acknowledged before the call.
+    pub async fn current_revision(&self) -> Result<Revision, ReadError> {
+        let state = match self.backend_slot.server().filter(|it| it.deputy().is_some()) {
+            Some(server) => server.read_own_node().await?,
+            None => self.read(Consistency::Linearizable).await?,
+        };
+        Ok(state.revision())
     }
 
     /// Returns once this agent has applied the log entry at `index`.
@@ -77,6 +109,21 @@ impl Cluster {
     pub fn serve_edges(&self, until: Shutdown, service: BareService) {
         self.peer_service.serve_clients(service, until);
     }
+}
+
+async fn connect_to_deputy(server: Arc<Server>) -> io::Result<ServerConnection> {
+    let addr = server.deputy().ok_or(io::ErrorKind::NotConnected)?;
+    let (stream, revoked) = server.pool.open_bare(addr, RpcChannel::Client).await?.split();
+    let superseded = async move {
+        while server.deputy() == Some(addr) {
+            sleep(DEPUTY_INTERVAL).await;
+        }
+    };
+    Ok(ServerConnection {
+        stream,
+        superseded: superseded.boxed(),
+        failed: revoked.map(drop).boxed(),
+    })
 }
 
 async fn open(edge: &Edge, addr: SocketAddr) -> Result<(SocketAddr, BareConnection), RequestError> {

@@ -95,9 +95,9 @@ impl From<Forbidden> for NotHandled {
 pub fn may_open(caller: PeerKind, channel: RpcChannel) -> bool {
     match channel {
         RpcChannel::Raft | RpcChannel::Snapshot => caller == PeerKind::Server,
-        // A server that is behind replicates its own node.
-        RpcChannel::Control | RpcChannel::Replication => caller.is_member(),
-        RpcChannel::Export | RpcChannel::Client | RpcChannel::Passthrough => {
+        // A server that is behind replicates its own node, and forwards its clients' requests.
+        RpcChannel::Control | RpcChannel::Replication | RpcChannel::Client => caller.is_member(),
+        RpcChannel::Export | RpcChannel::Passthrough => {
             matches!(caller, PeerKind::Edge | PeerKind::Relay)
         }
         RpcChannel::Join => true,

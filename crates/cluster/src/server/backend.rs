@@ -58,6 +58,8 @@ pub struct Server {
     pub(super) own_node: Replica,
     /// Set while that view does not fit into this server's memory.
     pub(super) is_view_too_large: AtomicBool,
+    /// It lacks the memory or the disk to follow the others. Sampled, because every request asks.
+    pub(super) has_stopped_applying: AtomicBool,
     pub peer_addresses: Arc<PeerAddresses>,
     pub pool: ConnectionPool,
     pub leader_tasks: LeaderTasks,
@@ -127,6 +129,7 @@ impl Server {
             replica,
             own_node,
             is_view_too_large: AtomicBool::new(false),
+            has_stopped_applying: AtomicBool::new(false),
             peer_addresses: parts.peer_addresses,
             pool: parts.pool,
             leader_tasks,

@@ -198,6 +198,9 @@ pub async fn call(server: &Server, id: NodeId) -> (NodeId, Option<String>) {
             server.probes.lock().record_answer(id, start, report, Instant::now());
             return (id, None);
         }
+        Ok((other, _)) if other.id == NodeId::default() => {
+            format!("the agent at {addr} is starting")
+        }
         Ok(_) => format!("another agent is listening at {addr}"),
         Err(error) => error.to_string(),
     };

@@ -7,8 +7,10 @@
 //!
 //! That view serves what concerns the server's own node: registration, the drain, Consul's routes
 //! of the agent, and the node's secret. Its ACLs and users are complete and newer, so they
-//! judge every request. Raft and the data of all lookups stay on the server's real state.
+//! judge every request. Raft, DNS and upstreams stay on the server's real state. Other requests go to
+//! a working server.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,7 +25,7 @@ use remora_rpc::RpcChannel;
 use remora_state::{Command, Extent, LEVEL, Outcome, State};
 
 use super::Server;
-use crate::peer::error::ProposeError;
+use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::retry;
 use crate::replication::apply_stream::{RequestOptions, StreamApplier, StreamError};
 use crate::replication::checksum::ChecksumComparison;
@@ -43,9 +45,32 @@ impl Server {
         self.is_behind() || index(&self.own_node) > index(&self.replica)
     }
 
+    /// Finds out whether this server has stopped applying. One that merely lags catches up by itself.
+    pub fn review_shortage(&self) {
+        let lacks_disk = self.raft.is_full() || self.raft.disk_hung_for().is_some();
+        let has_stopped = self.raft.lacks_memory() || lacks_disk && self.is_behind();
+        self.has_stopped_applying.store(has_stopped, Ordering::Relaxed);
+    }
+
+    /// Returns a working server for the requests of this one's clients, if it cannot serve them itself.
+    pub fn deputy(&self) -> Option<SocketAddr> {
+        self.peer_addresses
+            .addr(self.has_stopped_applying.load(Ordering::Relaxed).then(|| find_source(self))??)
+    }
+
     /// Returns whether this server is behind and cannot learn which tokens were deleted meanwhile.
     pub fn lacks_current_access(&self) -> bool {
         self.is_view_too_large.load(Ordering::Relaxed) && self.is_behind()
+    }
+
+    /// Returns the view, once it is as current as the leader's state. Only for a server that is behind.
+    pub async fn read_own_node(&self) -> Result<Arc<State>, ReadError> {
+        retry::read(self, &self.own_node).await
+    }
+
+    /// Returns the replica that shows this server's writes: the view, if its state no longer follows.
+    pub fn followed(&self) -> &Replica {
+        if self.deputy().is_some() { &self.own_node } else { &self.replica }
     }
 
     /// Proposes a change of this server's node, and waits until [`Server::own_node_snapshot`] has it.

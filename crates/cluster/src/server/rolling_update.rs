@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use remora_lifecycle::run_blocking;
-use remora_model::NodeId;
+use remora_lifecycle::{memory, run_blocking};
+use remora_model::{NodeId, ServerFault};
 
 use super::Server;
+use super::leader::majority_capacity::is_clearly_below;
 use super::leader::voters::MAX_LAG;
 use super::liveness::{answering_voters, health};
 use crate::membership::discovery::HELLO_TIMEOUT;
@@ -58,7 +59,14 @@ pub async fn obstacle(server: &Server) -> Option<String> {
     // Its own admission may not be applied yet.
     servers.insert(server.id());
     let expected = expected_voters(voters.len(), state.identity().settings.voters, servers.len());
-    (!may_continue(expected, working, is_oldest)).then(|| {
+    // Only the update can mend a voter that needs the memory which this server has got by it.
+    let own_memory = memory::budget().server().state();
+    let needs_update = |id: &&NodeId| {
+        faults.get(id) == Some(&ServerFault::MemoryFull)
+            && state.capacity(**id).is_some_and(|it| is_clearly_below(it.memory, own_memory))
+    };
+    let waiting = voters.iter().filter(needs_update).count();
+    (!may_continue(expected, working + waiting, is_oldest)).then(|| {
         format!(
             "only {working} of {expected} voters are connected and store entries: another stop \
              would end the quorum"

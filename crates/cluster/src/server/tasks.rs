@@ -216,6 +216,7 @@ async fn show_conditions(server: Arc<Server>, status_board: StatusBoard) {
         let refused = server.refused_joins.lock().describe(&server.replica.snapshot());
         status_board.warn_or_clear(refused_joins::SUBJECT, refused);
         status_board.warn_or_clear(NETWORK, describe_delays(&server));
+        server.review_shortage();
         let lacks_memory = server.raft.lacks_memory().then_some(LACKS_MEMORY);
         show_shortage(&status_board, OUT_OF_MEMORY, lacks_memory, "memory for the data");
         let lacks_disk = server.raft.is_full().then_some(FULL);

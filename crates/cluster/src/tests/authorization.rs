@@ -453,7 +453,7 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
 fn connections_are_opened_by_and_to_the_right_kinds() {
     let from: BTreeSet<(usize, usize)> = pairs(may_open);
     // Columns: stranger, candidate, edge, relay, server. Rows: the channels in order.
-    let expected = ["....s", "....s", "..ers", "..ers", "scers", "..er.", "..er.", "..er."];
+    let expected = ["....s", "....s", "..ers", "..ers", "scers", "..er.", "..ers", "..er."];
     assert_eq!(from, table(expected));
     let to = pairs(may_serve);
     let expected = ["....s", "....s", "...rs", "...rs", ".c.rs", "...rs", "....s", "...r."];
