@@ -38,6 +38,7 @@ use remora_http::HttpMetrics;
 use remora_identity::DataDir;
 use remora_kubernetes::ApiServer;
 use remora_lifecycle::disk::RealDisk;
+use remora_lifecycle::memory;
 use remora_lifecycle::{
     AgentControl, Gate, PendingRequest, Shutdown, Signal, TaskContext, process, run_blocking,
 };
@@ -159,6 +160,10 @@ impl Agent {
     /// Starts the agent. Returns none if a signal stops the process before that is done. The
     /// started tasks then end as in a crash, which the files on disk and other agents tolerate.
     pub async fn start(resolved: Resolved, signals: &mut Signals) -> Result<Option<Agent>> {
+        memory::set_up(memory::Setup {
+            limit: resolved.memory,
+            release: crate::allocator::release,
+        });
         // Replaying the log blocks the thread, and signals have to be handled meanwhile.
         let runtime = Handle::current();
         let mut building = Box::pin(run_blocking(move || {

@@ -19,9 +19,7 @@ pub(super) async fn run(board: StatusBoard) {
     let mut repeats = Repeats::default();
     loop {
         if budget.sample() >= Pressure::High {
-            // Freed memory counts until the allocator has returned it.
-            crate::allocator::release();
-            budget.sample();
+            budget.sample_exactly();
         }
         match describe(budget.pressure()) {
             Some(effect) => {

@@ -45,7 +45,7 @@ use remora_access::{Caller, Denied};
 use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
-use remora_http::{BodyWriter, encode_body_within, max_response_size};
+use remora_http::{BodyWriter, NoMemory, encode_read};
 use remora_http::{HttpMetrics, RouteRules};
 use remora_identity::ApiIssuer;
 use remora_lifecycle::{Shutdown, TaskContext};
@@ -196,11 +196,13 @@ async fn metrics(parts: AdminState, headers: HeaderMap) -> Response {
 
 fn json(rows: &impl Serialize) -> Response {
     let encode = |out: &mut BodyWriter| _ = serde_json::to_writer(out, rows);
-    let Some(body) = encode_body_within(max_response_size(), encode) else {
-        let text = "the response is too large for this agent's memory";
-        return build_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, text);
-    };
-    build_response(StatusCode::OK, JSON, body)
+    match encode_read(encode) {
+        Ok(body) => build_response(StatusCode::OK, JSON, body),
+        Err(why @ NoMemory::Busy) => {
+            build_response(StatusCode::TOO_MANY_REQUESTS, TEXT, why.to_string())
+        }
+        Err(why) => build_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, why.to_string()),
+    }
 }
 
 fn build_response(status: StatusCode, kind: HeaderValue, body: impl Into<Body>) -> Response {

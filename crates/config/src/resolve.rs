@@ -155,6 +155,7 @@ pub fn resolve(mut file: File, flags: &Flags) -> Result<Resolved> {
         http,
         sidecar: flags.sidecar,
         namespace: flags.namespace.clone(),
+        memory: file.limits.memory.map(|size| size.0),
         shutdown_delay: file.shutdown_delay.map_or(Duration::ZERO, |delay| delay.0),
         kubernetes_sync: file.kubernetes_sync.as_ref().map(SyncSection::resolve).transpose()?,
     };

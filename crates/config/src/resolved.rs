@@ -35,6 +35,8 @@ pub struct Resolved {
     pub sidecar: bool,
     /// The namespace of the service names that the app does not qualify.
     pub namespace: remora_model::Namespace,
+    /// The bytes that the agent may use, if the config says so.
+    pub memory: Option<usize>,
     /// How long the agent serves on after a stop signal, while it reports that it is not ready.
     pub shutdown_delay: std::time::Duration,
     /// The namespaces whose labelled Services the agent registers.

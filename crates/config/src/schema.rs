@@ -22,8 +22,8 @@ use super::service::Service;
 use super::traces::TracesSection;
 use super::upstream::UpstreamSection;
 use super::value_types::{
-    AccountSetting, Advertise, Argv, HttpListen, Listen, Mode, NodeId, Percent, Period, QuotaSize,
-    Size, Span, given, texts,
+    AccountSetting, Advertise, Argv, HttpListen, Listen, MemorySize, Mode, NodeId, Percent, Period,
+    QuotaSize, Size, Span, given, texts,
 };
 
 /// The contents of the config file, before flags and defaults are applied.
@@ -191,6 +191,7 @@ pub struct LimitsSection {
     pub request: Option<Size>,
     pub txn_ops: Option<usize>,
     pub txn: Option<Size>,
+    pub memory: Option<MemorySize>,
     pub quota: Option<QuotaSize>,
     pub history: Option<Period>,
 }

@@ -103,6 +103,18 @@ impl<'de> Deserialize<'de> for QuotaSize {
     }
 }
 
+/// The memory of an agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemorySize(pub usize);
+
+impl<'de> Deserialize<'de> for MemorySize {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // Anything outside is a mistake in the unit.
+        const RANGE: (usize, usize) = (32 << 20, 1 << 46);
+        bytes(&String::deserialize(from)?, RANGE).map(MemorySize).map_err(de::Error::custom)
+    }
+}
+
 fn bytes<N: TryFrom<u64> + PartialOrd + Display>(
     text: &str,
     (min, max): (N, N),

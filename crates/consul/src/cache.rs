@@ -108,7 +108,7 @@ impl ResponseCache {
     /// Returns the response to a query in this state or a newer one.
     pub fn current(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>> {
         let evaluated = self.get_or_evaluate(entry, state)?;
-        if let CachedBody::TooLarge(error) = evaluated.content {
+        if let CachedBody::Refused(error) = evaluated.content {
             return Err(error.into());
         }
         Ok(evaluated)

@@ -203,7 +203,7 @@ impl Keys {
     fn encode(&self, items: &impl Serialize, has_items: bool, omitted: u64) -> CachedBody {
         match has_items.then(|| go_json::to_vec(items, self.pretty)) {
             Some(Ok(body)) => CachedBody::Whole { body: body.into(), omitted },
-            Some(Err(error)) => CachedBody::TooLarge(error),
+            Some(Err(error)) => CachedBody::Refused(error),
             None if omitted == 0 => CachedBody::Nothing { omitted },
             None => CachedBody::Whole { body: Bytes::from_static(b"[]"), omitted },
         }

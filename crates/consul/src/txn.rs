@@ -16,6 +16,7 @@ use remora_state::{
 
 use crate::blocking::{self, Class};
 use crate::http::error::ConsulError;
+use crate::http::go_json;
 use crate::http::params::Options;
 use crate::http::response::{self, BodyMeta, QueryMeta};
 use crate::request::{ConsulRequest, HttpResult, whole};
@@ -161,7 +162,11 @@ fn respond(
     let rows = done.as_ref().ok();
     let results = rows.map(|rows| rows.iter().filter_map(|row| row_of(call, state, row)).collect());
     let errors = done.as_ref().err().map(Vec::as_slice);
-    let mut response = response::json(&TxnResponse { results, errors, meta }, call.pretty());
+    let body = TxnResponse { results, errors, meta };
+    let mut response = match freshness {
+        Some(_) => response::json(&body, call.pretty()),
+        None => response::json_body(go_json::result_to_vec(&body, call.pretty()).into()),
+    };
     if done.is_err() {
         response::set_status(&mut response, StatusCode::CONFLICT);
     }

@@ -10,6 +10,7 @@ use tonic::Status;
 
 use remora_access::{Denied, UserError};
 use remora_cluster::{ExportError, LoginError, ProposeError, ReadError};
+use remora_http::NoMemory;
 use remora_http::{AuditEntry, BodyError};
 use remora_state::{CommandRejected, RangeError};
 
@@ -178,6 +179,19 @@ impl EtcdError {
             headers.insert(WWW_AUTHENTICATE, message);
         }
         response
+    }
+}
+
+impl From<NoMemory> for EtcdError {
+    fn from(error: NoMemory) -> EtcdError {
+        let message = match error {
+            NoMemory::TooLarge { max } => format!(
+                "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \
+                 set a limit or narrow the range"
+            ),
+            NoMemory::Busy => error.to_string(),
+        };
+        EtcdError::new(Code::ResourceExhausted, message)
     }
 }
 

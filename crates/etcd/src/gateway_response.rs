@@ -7,15 +7,17 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response};
 use serde::Serialize;
 
-use remora_http::encode_body;
+use remora_http::{BodyWriter, encode_body, encode_read};
 
 use super::error::Result;
 
 const GRPC_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
-/// Returns the response of a unary call.
-pub(super) fn single<A: Serialize>(answer: &A) -> Response<Body> {
-    json_response(Body::from(encode(answer, b"")))
+/// Returns the response of a unary call. That of a read is refused if it finds no memory.
+pub(super) fn single<A: Serialize>(answer: &A, is_read: bool) -> Result<Response<Body>> {
+    let encode = |out: &mut BodyWriter| write(out, answer, b"");
+    let body = if is_read { encode_read(encode)? } else { encode_body(encode) };
+    Ok(json_response(Body::from(body)))
 }
 
 /// Writes the responses, one per line. The headers are sent with the first one, which may be an
@@ -44,15 +46,13 @@ fn result_line<A: Serialize>(answer: &A) -> Bytes {
     struct Line<'a, A> {
         result: &'a A,
     }
-    encode(&Line { result: answer }, b"\n").into()
+    encode_body(|out| write(out, &Line { result: answer }, b"\n")).into()
 }
 
-fn encode<A: Serialize>(answer: &A, end: &[u8]) -> Vec<u8> {
-    encode_body(|out| {
-        // Messages have string keys, and `encode_body` handles the failures of its writer.
-        let _ = serde_json::to_writer(&mut *out, answer);
-        out.put(end);
-    })
+fn write<A: Serialize>(out: &mut BodyWriter, answer: &A, end: &[u8]) {
+    // Messages have string keys, and the owner of the writer handles its failures.
+    let _ = serde_json::to_writer(&mut *out, answer);
+    out.put(end);
 }
 
 fn json_response(body: Body) -> Response<Body> {

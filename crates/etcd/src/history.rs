@@ -8,8 +8,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use remora_cluster::Cluster;
-use remora_http::{Charge, max_response_size, prefetch};
-use remora_lifecycle::memory::{Class, Reservation};
+use remora_http::{Charge, max_response_size, prefetch, reserve_response};
+use remora_lifecycle::memory::Reservation;
 use remora_model::limits;
 use remora_state::{
     CommandRejected, EventsPage, EventsQuery, HistoryEvent, HistoryPage, HistoryQuery, Key, KeyRow,
@@ -39,8 +39,8 @@ async fn acquire_turn(frontend: &EtcdContext) -> Result<Option<SemaphorePermit<'
 }
 
 /// Takes memory for rows that a range keeps while it fetches further ones.
-fn reserve(bytes: usize) -> Result<Reservation> {
-    Class::PastRanges.pool().try_reserve(bytes).ok_or_else(|| {
+fn reserve(bytes: usize) -> Result<Option<Reservation>> {
+    reserve_response(bytes).ok().filter(|_| bytes <= max_response_size()).ok_or_else(|| {
         let why = "etcdserver: this agent has no memory left for ranges of the past: \
                        set a limit, try again, or ask a server";
         EtcdError::new(Code::ResourceExhausted, why)

@@ -7,16 +7,17 @@ use prost::Message as _;
 use remora_access::RequiredPermission;
 use remora_cluster::{AuditOps, Consistency};
 use remora_etcd_proto::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use remora_http::{max_response_size, spare_response_size};
+use remora_http::{NoMemory, max_response_size, reserve_rows, spare_response_size};
 use remora_model::{Revision, limits};
 use remora_state::{
     Command, CommandRejected, Outcome, RangeError, RangeQuery, RangeResult, SortBy, State, Txn,
     TxnAnswer, TxnDone, TxnOp,
 };
 
+use super::answer::Answer;
 use super::auth_interceptor::CallContext;
 use super::context::EtcdContext;
 use super::convert::{count, deletion_of, key_value, key_values, put_of, query, range_response};
@@ -87,7 +88,10 @@ pub(super) fn require_all_keys(state: &State) -> Result<()> {
     Ok(remora_cluster::ReadError::require_all_keys(state)?)
 }
 
-pub(super) async fn range(ctx: CallContext, request: RangeRequest) -> Result<RangeResponse> {
+pub(super) async fn range(
+    ctx: CallContext,
+    request: RangeRequest,
+) -> Result<Answer<RangeResponse>> {
     let (found, header) = find_range(&ctx, &request).await?;
     page(&request, &found.read(&ctx, &request).await?, header)
 }
@@ -113,7 +117,8 @@ pub(super) fn page(
     request: &RangeRequest,
     result: &RangeResult,
     header: ResponseHeader,
-) -> Result<RangeResponse> {
+) -> Result<Answer<RangeResponse>> {
+    let memory = reserve_rows(result.rows.len() * size_of::<KeyValue>())?;
     let mut response = range_response(result, request.keys_only, header);
     let (size, max) = (response.encoded_len(), max_response_size());
     // Only a client that pages by key can continue after the last one.
@@ -121,13 +126,9 @@ pub(super) fn page(
     {
         shorten(&mut response, max_page_size());
     } else if size > max {
-        let message = format!(
-            "etcdserver: response is too large: this agent's memory allows at most {max} bytes; \
-             set a limit or narrow the range"
-        );
-        return Err(EtcdError::new(Code::ResourceExhausted, message));
+        return Err(NoMemory::TooLarge { max }.into());
     }
-    Ok(response)
+    Ok(Answer { message: response, is_read: true, _memory: memory })
 }
 
 /// Keeps the keys that fit into `max` bytes, and at least one.
@@ -254,11 +255,12 @@ pub(super) async fn delete_range(
 
 /// Executes a transaction. One that writes nothing is read like a range: it may be stale only if
 /// all of its ranges may be.
-pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResponse> {
+pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<Answer<TxnResponse>> {
     fits(&ctx.frontend, request.encoded_len())?;
     let asked = txn::checked(&request, ctx.frontend.config.txn_ops)?;
     ctx.audit(|entry| entry.add_etcd_txn(&asked));
-    let (done, header) = if asked.is_read_only() {
+    let is_read = asked.is_read_only();
+    let (done, header) = if is_read {
         let (serializable, latest) = (txn::is_serializable(&request), txn::latest(&request));
         let state = read(&ctx, serializable, latest).await?;
         require_all_keys(&state)?;
@@ -278,7 +280,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<TxnResp
     };
     let answer = txn::answered(&request, done, header);
     ctx.frontend.counts.txn(&answer);
-    Ok(answer)
+    Ok(Answer { is_read, ..answer.into() })
 }
 
 /// Has a server execute a read-only transaction. Its result may be newer than the caller's

@@ -8,6 +8,7 @@
 //! | `member_id`, `convert`, `txn` | conversions between etcd's messages and the state's types |
 //! | `frame_reader`, `framing`, `grpc_timeout` | gRPC's messages, trailers and deadlines |
 //! | `json`, `gateway_body`, `gateway_response` | the same messages as JSON |
+//! | `answer` | the memory of a unary call's response, in either encoding |
 //! | `gateway_routes` | the table of the gateway's paths |
 //! | `grpc_metrics`, `metrics`, `server_metrics` | gRPC's method names, and the metrics |
 //! | `route_rules` | what the HTTP server needs to know of each route |
@@ -27,6 +28,7 @@
 #![recursion_limit = "256"]
 
 mod admission;
+mod answer;
 mod auth;
 mod auth_interceptor;
 mod config;

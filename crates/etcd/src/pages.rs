@@ -202,7 +202,7 @@ mod tests {
         let revision = fill(&ctx).await;
         for limit in [0, 1, 2, 3, 7, 8] {
             let request = RangeRequest { limit, revision, ..all() };
-            let whole = kv::range(ctx.clone(), request.clone()).await.unwrap();
+            let whole = kv::range(ctx.clone(), request.clone()).await.unwrap().message;
             let last = RangeResponse { kvs: vec![], ..whole.clone() };
             let pieces =
                 fetched_pieces(ctx.clone(), convert::query(&request).unwrap(), false, last);
@@ -232,7 +232,7 @@ mod tests {
             for piece in &streamed {
                 together.merge(&*piece.encode_to_vec()).unwrap();
             }
-            let whole = kv::range(ctx.clone(), request).await.unwrap();
+            let whole = kv::range(ctx.clone(), request).await.unwrap().message;
             assert_eq!(together.range_response, Some(whole));
             let headers = streamed.iter().filter_map(|piece| piece.range_response.as_ref()?.header);
             assert_eq!(headers.count(), 1);

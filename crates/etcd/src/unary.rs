@@ -10,12 +10,12 @@ use serde::de::DeserializeOwned;
 
 use remora_access::Call;
 
+use super::answer::Answer;
 use super::auth;
 use super::auth_interceptor::CallContext;
 use super::election;
 use super::error::{Code, EtcdError, Result};
 use super::framing;
-use super::gateway_response;
 use super::json;
 use super::kv;
 use super::lease;
@@ -35,10 +35,10 @@ pub(super) enum Encoded<'a> {
 /// Decodes the request and starts its handler.
 pub(super) fn start(ctx: CallContext, call: Call, body: Encoded<'_>) -> Result<Reply> {
     match call {
-        Call::Range => handle(ctx, body, kv::range),
+        Call::Range => handle_answer(ctx, body, kv::range),
         Call::Put => handle(ctx, body, kv::put),
         Call::DeleteRange => handle(ctx, body, kv::delete_range),
-        Call::Txn => handle(ctx, body, kv::txn),
+        Call::Txn => handle_answer(ctx, body, kv::txn),
         Call::Compact => handle(ctx, body, kv::compact),
         Call::LeaseGrant => handle(ctx, body, lease::grant),
         Call::LeaseRevoke => handle(ctx, body, lease::revoke),
@@ -96,15 +96,28 @@ where
     A: Message + Serialize + 'static,
     F: Future<Output = Result<A>> + Send + 'static,
 {
+    handle_answer(ctx, body, |ctx, request| handler(ctx, request).map_ok(Answer::from))
+}
+
+fn handle_answer<Q, A, F>(
+    ctx: CallContext,
+    body: Encoded<'_>,
+    handler: impl FnOnce(CallContext, Q) -> F,
+) -> Result<Reply>
+where
+    Q: Message + DeserializeOwned + Default,
+    A: Message + Serialize + 'static,
+    F: Future<Output = Result<Answer<A>>> + Send + 'static,
+{
     match body {
         Encoded::Protobuf(body) => {
             let response = handler(ctx, framing::decode(body)?);
-            Ok(response.map(|response| framing::encode(&response?).map(framing::single)).boxed())
+            Ok(response.map(|answer| answer?.into_grpc()).boxed())
         }
         Encoded::Json(body) => {
             let request = json::read(body, ctx.frontend.config.message_limit())?;
             let response = handler(ctx, request);
-            Ok(response.map_ok(|response: A| gateway_response::single(&response)).boxed())
+            Ok(response.map(|answer| answer?.into_json()).boxed())
         }
     }
 }

@@ -46,7 +46,9 @@ pub use outgoing::{
     ACCEPT_JSON, client_builder, is_not_http, mark_from_check, proxied_client_builder,
 };
 pub use read_ahead::{Buffered, ReadAhead};
-pub use response::encoder::{BodyWriter, encode_body, encode_body_within};
+pub use response::encoder::{
+    BodyWriter, NoMemory, encode_body, encode_read, reserve_response, reserve_rows,
+};
 pub use response::prefetch::{Charge, OverBudget, prefetch};
 pub use response::{max_response_size, spare_response_size};
 pub use routes::{Refusal, RequestKind, RouteRules, Routes};

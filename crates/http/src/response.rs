@@ -14,6 +14,9 @@
 //!
 //! # When memory is short
 //!
+//! A large response to a read takes its memory from those budgets before it is built, and is refused
+//! if there is none. See the `encoder` module.
+//!
 //! The `Refusal` of the request's route decides what happens to a response that does not fit:
 //!
 //! | `Refusal` | used for | result |
@@ -216,7 +219,7 @@ where
 
 /// Moves a frame and its body into a budget. Only `WhenFull::Refuse` can lead to a refusal.
 fn hold<B: Send + 'static>(data: Bytes, body: SuspendedBody<B>, when_full: WhenFull) -> State<B> {
-    match budget_of(&data).reserve(data, Box::new(body), when_full) {
+    match budget_of(data.len()).reserve(data, Box::new(body), when_full) {
         Some(reservation) => State::Held(reservation),
         None => State::Refused,
     }
@@ -232,8 +235,8 @@ fn resume<B: 'static>(source: ErasedBody) -> State<B> {
     }
 }
 
-fn budget_of(data: &Bytes) -> &'static ResponseBudget {
-    if data.len() > limits::RESPONSE_MEDIUM { &LARGE } else { &MEDIUM }
+fn budget_of(len: usize) -> &'static ResponseBudget {
+    if len > limits::RESPONSE_MEDIUM { &LARGE } else { &MEDIUM }
 }
 
 /// Returns the trailers that end a gRPC call with status 8, `RESOURCE_EXHAUSTED`.
@@ -291,7 +294,7 @@ where
                     // The frame must stay in one piece, so the connection gets all of it. The
                     // budget counts it meanwhile, and can free it only by closing the connection.
                     if let Some(connection) = chunked_connection {
-                        break budget_of(&data).lend(data, connection.clone());
+                        break budget_of(data.len()).lend(data, connection.clone());
                     }
                     // A gRPC client can retry a refused read. Any other response can no longer be
                     // refused, so it evicts as many frames as it needs.

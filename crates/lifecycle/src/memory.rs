@@ -12,7 +12,7 @@ mod shares;
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -37,7 +37,25 @@ const EDGE_CONNECTION: usize = 85 * 1024;
 /// A cache shrinks by this factor while memory is short. Without any, the work would cost more.
 const CACHE_SHRINKAGE: usize = 4;
 
-static BUDGET: LazyLock<MemoryBudget> = LazyLock::new(|| MemoryBudget::new(limit::read_limit()));
+static SETUP: OnceLock<Setup> = OnceLock::new();
+static BUDGET: LazyLock<MemoryBudget> = LazyLock::new(|| {
+    let configured = SETUP.get().and_then(|setup| setup.limit);
+    MemoryBudget::new(limit::read_limit().min(configured.unwrap_or(usize::MAX)))
+});
+
+/// What only the program knows about its memory.
+pub struct Setup {
+    /// The operator's limit. It applies if the system shows no lower one.
+    pub limit: Option<usize>,
+    /// Makes the allocator return its free memory to the system.
+    pub release: fn(),
+}
+
+/// Must be called before the first use of the budget. Only the first call counts.
+pub fn set_up(setup: Setup) {
+    let is_first = SETUP.set(setup).is_ok();
+    debug_assert!(!is_first || LazyLock::get(&BUDGET).is_none(), "the budget is in use already");
+}
 
 /// Returns the budget of this process.
 pub fn budget() -> &'static MemoryBudget {
@@ -69,11 +87,10 @@ pub enum Class {
     /// On a server, the responses of other datacenters until they are decoded.
     Transfers,
     Backups,
-    PastRanges,
 }
 
 impl Class {
-    const ALL: [Class; 17] = [
+    const ALL: [Class; 16] = [
         Class::Connections,
         Class::ReadBuffers,
         Class::Streams,
@@ -90,7 +107,6 @@ impl Class {
         Class::Events,
         Class::Transfers,
         Class::Backups,
-        Class::PastRanges,
     ];
 
     pub fn pool(self) -> &'static Pool {
@@ -112,11 +128,9 @@ impl Class {
             Class::Backlogs => limit / limits::RESPONSE_BACKLOG_DIVISOR,
             Class::Compression => shares::SMALL_POOL.of(limit).min(limits::GZIP_MEMORY),
             Class::ReadBuffers | Class::Events => shares::SMALL_POOL.of(limit),
-            Class::MediumResponses
-            | Class::LargeResponses
-            | Class::Transfers
-            | Class::Backups
-            | Class::PastRanges => limit / limits::RESPONSE_MEMORY_DIVISOR,
+            Class::MediumResponses | Class::LargeResponses | Class::Transfers | Class::Backups => {
+                limit / limits::RESPONSE_MEMORY_DIVISOR
+            }
         }
     }
 
@@ -170,6 +184,8 @@ pub struct MemoryBudget {
 struct Totals {
     limit: usize,
     state: AtomicUsize,
+    /// The part of the state that is a backup. Its data is about to take as much again.
+    staged: AtomicUsize,
     traffic: AtomicUsize,
     /// The last sample.
     resident: AtomicUsize,
@@ -177,8 +193,13 @@ struct Totals {
 
 impl Totals {
     fn new(limit: usize) -> Arc<Totals> {
-        let [state, traffic, resident] = [0; 3].map(AtomicUsize::new);
-        Arc::new(Totals { limit, state, traffic, resident })
+        let [state, staged, traffic, resident] = [0; 4].map(AtomicUsize::new);
+        Arc::new(Totals { limit, state, staged, traffic, resident })
+    }
+
+    /// Returns what the data leaves of a share.
+    fn beside_data(&self, share: shares::Share) -> usize {
+        share.of(self.limit).saturating_sub(self.state.load(Relaxed) + self.staged.load(Relaxed))
     }
 
     fn pressure(&self) -> Pressure {
@@ -189,8 +210,7 @@ impl Totals {
         if self.pressure() >= Pressure::Full {
             return 0;
         }
-        let left =
-            shares::STATE_AND_TRAFFIC.of(self.limit).saturating_sub(self.state.load(Relaxed));
+        let left = self.beside_data(shares::SAFE_STATE);
         left.clamp(shares::MIN_TRAFFIC.of(self.limit), shares::MAX_TRAFFIC.of(self.limit))
     }
 }
@@ -253,12 +273,30 @@ impl MemoryBudget {
         shares::REGISTRATIONS.of(self.limit())
     }
 
-    /// Returns the size beyond which a response is not built. Only a finished one is counted.
+    /// Returns the size beyond which a response is not built. Three must fit beside the data: one
+    /// that is being built, one that is being sent, and one in a cache.
     pub fn max_response(&self) -> usize {
-        if self.totals.state.load(Relaxed) > shares::SAFE_STATE.of(self.limit()) {
-            return shares::CRAMPED_RESPONSE.of(self.limit());
-        }
-        self.pools[Class::LargeResponses as usize].max()
+        let data = self.totals.state.load(Relaxed).saturating_sub(self.totals.staged.load(Relaxed));
+        let pool = &self.pools[Class::LargeResponses as usize];
+        (shares::PRESSURE_FULL.of(self.limit()).saturating_sub(data) / 3).clamp(pool.min, pool.max)
+    }
+
+    /// During a restore, returns what that leaves for building large responses.
+    pub fn spare_during_restore(&self) -> Option<usize> {
+        (self.totals.staged.load(Relaxed) > 0)
+            .then(|| self.totals.beside_data(shares::PRESSURE_FULL) / 3)
+    }
+
+    /// Returns what is resident beyond an idle program. The state's own estimate of that would miss the
+    /// clients, and the pages of history that was freed.
+    pub fn in_use(&self) -> u64 {
+        self.sample_exactly().saturating_sub(shares::IDLE_PROGRAM) as u64
+    }
+
+    /// Returns whether this much more fits at the moment, if only just.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        let needed = self.sample_exactly() as u64 + bytes;
+        needed < shares::PRESSURE_CRITICAL.of(self.limit()) as u64
     }
 
     /// Returns whether an edge may connect to this agent, which has `open` connections from peers.
@@ -289,6 +327,13 @@ impl MemoryBudget {
         self.pressure()
     }
 
+    /// Returns the resident memory without what the allocator has yet to return. That takes milliseconds.
+    pub fn sample_exactly(&self) -> usize {
+        SETUP.get().inspect(|setup| (setup.release)());
+        self.sample();
+        self.resident()
+    }
+
     /// Plans the next step of defragmentation, once the writer has taken the last one. Returns whether
     /// the next sample is urgent.
     pub fn plan_relocation(&self) -> bool {
@@ -297,7 +342,7 @@ impl MemoryBudget {
             let step = self.defragmentation.lock().next_step(self.resident(), state, self.limit());
             self.relocation.store(step, Relaxed);
         }
-        self.resident() >= shares::DEFRAGMENT_FROM.of(self.limit())
+        self.resident() >= shares::SAFE_STATE.of(self.limit())
     }
 
     fn has_relocation(&self) -> bool {
@@ -309,8 +354,9 @@ impl MemoryBudget {
         self.has_relocation().then(|| self.relocation.swap(0, Relaxed) as u64)
     }
 
-    pub fn record_state(&self, bytes: u64) {
-        self.totals.state.store(usize::try_from(bytes).unwrap_or(usize::MAX), Relaxed);
+    pub fn record_state(&self, bytes: u64, staged: u64) {
+        self.totals.state.store(bytes as usize, Relaxed);
+        self.totals.staged.store(staged as usize, Relaxed);
     }
 
     /// Returns the bytes that all classes hold.
@@ -422,6 +468,22 @@ mod tests {
     }
 
     #[test]
+    fn responses_shrink_only_beside_much_data_or_a_restore() {
+        let budget = MemoryBudget::new(LIMIT);
+        for (state, staged, expected) in [
+            (0, 0, (32, None)),
+            (128, 0, (32, None)),
+            (164, 0, (20, None)),
+            (100, 4, (32, Some(40))),
+            (140, 84, (32, Some(0))),
+        ] {
+            budget.record_state(state << 20, staged << 20);
+            let spare = budget.spare_during_restore().map(|bytes| bytes >> 20);
+            assert_eq!((budget.max_response() >> 20, spare), expected, "{state} {staged}");
+        }
+    }
+
+    #[test]
     fn real_usage_limits_clients_and_edges() {
         let budget = &*Box::leak(Box::new(MemoryBudget::new(LIMIT)));
         let watches = &budget.pools[Class::Watches as usize];
@@ -439,7 +501,7 @@ mod tests {
     fn all_classes_fit_beside_the_state_and_none_is_starved() {
         let budget = &*Box::leak(Box::new(MemoryBudget::new(LIMIT)));
         for state in [0, budget.server().state(), budget.edge_state()] {
-            budget.record_state(state);
+            budget.record_state(state, 0);
             for first in 0..Class::ALL.len() {
                 let pools = budget.pools.iter().cycle().skip(first).take(Class::ALL.len());
                 let held: Vec<_> = pools.map(fill).collect();

@@ -344,7 +344,8 @@ impl Writer {
     /// a permission sees an expiration at once, however stale the state is.
     fn copy_for_readers(&self) -> Arc<State> {
         if self.is_budgeted {
-            memory::budget().record_state(self.state.usage().total());
+            let usage = self.state.usage();
+            memory::budget().record_state(usage.total(), usage.staged);
         }
         Arc::new(self.state.clone().with_wall_clock(WallClock(Some(wall_time))))
     }

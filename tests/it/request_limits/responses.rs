@@ -76,14 +76,19 @@ async fn call(
 fn unread_grpc_responses_end_with_an_error_and_their_connection_goes_on() {
     let agent = start_with_keys();
     let range = [http2::field(1, b"big/"), http2::field(2, b"big0")].concat();
-    let txn = http2::field(2, &http2::field(1, &range));
+    let operations = [http2::field(1, &range), http2::field(2, &put_request(b"k", 1))];
+    let txn = operations.map(|operation| http2::field(2, &operation)).concat();
     Runtime::new().unwrap().block_on(async {
         let client = connect_and_read(&agent, 1 << 20).await;
         let mut stalled = Vec::new();
         for _ in 0..CLIENTS {
-            stalled.push(call(&agent, &client, "Range", &range).await);
+            let response = send(&agent, &client, "KV/Range", &range).await.await.unwrap();
+            match response.headers().get("grpc-status") {
+                Some(status) => assert_eq!(status, "8"),
+                None => stalled.push(response.into_body()),
+            }
         }
-        // A transaction may have written, so its response is never refused.
+        // This transaction has written, so its response is never refused.
         let (len, status) = drain(call(&agent, &client, "Txn", &txn).await).await.unwrap();
         assert!(len > KEYS * limits::KV_VALUE && status == "0", "{len} {status}");
         let mut complete = 0;

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use remora_http::{NoMemory, max_response_size};
 use remora_model::Index;
 use remora_state::{State, Topic};
 
@@ -159,7 +160,12 @@ impl CacheEntry {
             // A token expires without a change of the state.
             state.authorizer_or_anonymous(self.key.caller()).inspect_err(|_| self.deny(state))?;
         }
-        let latest = self.latest.lock().found();
+        let is_lasting = |it: &Arc<QueryResult>| match it.content {
+            CachedBody::Refused(NoMemory::Busy) => false,
+            CachedBody::Refused(NoMemory::TooLarge { max }) => max >= max_response_size(),
+            _ => true,
+        };
+        let latest = self.latest.lock().found().filter(is_lasting);
         // After a denial, only an evaluation tells the waiters that the query is allowed again.
         Ok(latest
             .filter(|latest| latest.stamp == self.stamp(state) && self.versions.borrow().allowed))
@@ -194,6 +200,8 @@ impl CacheEntry {
                 Ok((self.query.answer(&acl_filter)?, self.query.signal(&acl_filter)?))
             })
             .inspect_err(|_| self.deny(state))?;
+        // A refusal hides the rows, so any new index may mean that they have changed.
+        let signal = if matches!(content, CachedBody::Refused(_)) { mark.index } else { signal };
         let digest = digest(&content) ^ signal;
         let (stamp, hidden) = (self.stamp(state), hidden.into_inner());
         let evaluated = Arc::new(QueryResult { mark, content, hidden, digest, stamp });

@@ -5,7 +5,9 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::go_json::{self, TooLarge};
+use remora_http::NoMemory;
+
+use super::go_json;
 
 /// The encoded result of a query.
 #[derive(Debug, Clone)]
@@ -16,15 +18,16 @@ pub enum CachedBody {
     Whole { body: Bytes, omitted: u64 },
     /// The raw value of a key.
     Raw(Bytes),
-    /// A refusal. It is cached, so that the waiters of a query do not each encode it again.
-    TooLarge(TooLarge),
+    /// That of a response which is too large is cached, so that the waiters of a query do not each
+    /// encode it again.
+    Refused(NoMemory),
 }
 
 impl CachedBody {
     pub fn json<T: Serialize>(value: &T, pretty: bool) -> CachedBody {
         match go_json::to_vec(value, pretty) {
             Ok(body) => CachedBody::Whole { body: body.into(), omitted: 0 },
-            Err(error) => CachedBody::TooLarge(error),
+            Err(error) => CachedBody::Refused(error),
         }
     }
 
@@ -32,7 +35,7 @@ impl CachedBody {
     pub fn size(&self) -> usize {
         size_of::<CachedBody>()
             + match self {
-                CachedBody::Nothing { .. } | CachedBody::TooLarge(_) => 0,
+                CachedBody::Nothing { .. } | CachedBody::Refused(_) => 0,
                 CachedBody::Whole { body, .. } | CachedBody::Raw(body) => body.len(),
             }
     }
@@ -45,7 +48,7 @@ impl CachedBody {
             CachedBody::Nothing { omitted } => (0, omitted).hash(&mut hasher),
             CachedBody::Whole { body, omitted } => (1, body, omitted).hash(&mut hasher),
             CachedBody::Raw(body) => (2, body).hash(&mut hasher),
-            CachedBody::TooLarge(error) => (3, error).hash(&mut hasher),
+            CachedBody::Refused(error) => (3, error).hash(&mut hasher),
         }
         hasher.finish()
     }

@@ -109,7 +109,7 @@ pub fn content(content: &CachedBody) -> Option<Response<Body>> {
         CachedBody::Nothing { .. } => return None,
         CachedBody::Whole { body, omitted } => (json_body(Body::from(body.clone())), *omitted),
         CachedBody::Raw(value) => (raw(value.clone()), 0),
-        CachedBody::TooLarge(error) => (ConsulError::from(*error).into_response(), 0),
+        CachedBody::Refused(error) => (ConsulError::from(*error).into_response(), 0),
     };
     add_omitted(response.headers_mut(), omitted);
     Some(response)

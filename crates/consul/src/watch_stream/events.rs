@@ -159,7 +159,7 @@ impl EventStream {
         let (rows, omitted) = match &evaluated.content {
             CachedBody::Whole { body, omitted } => (body.clone(), *omitted),
             CachedBody::Nothing { omitted } => (Bytes::from_static(b"[]"), *omitted),
-            CachedBody::Raw(_) | CachedBody::TooLarge(_) => (Bytes::from_static(b"[]"), 0),
+            CachedBody::Raw(_) | CachedBody::Refused(_) => (Bytes::from_static(b"[]"), 0),
         };
         let omitted = if omitted > 0 { format!("\"Omitted\":{omitted},") } else { String::new() };
         let head = format!(

@@ -14,9 +14,10 @@ use remora_etcd_proto::{KeyValue, RangeRequest, RangeResponse};
 use remora_model::limits;
 use remora_state::{KeyRow, RangeResult};
 
+use crate::answer::Answer;
 use crate::auth_interceptor::CallContext;
 use crate::error::{EtcdError, Result};
-use crate::framing::{self, append_prefix, encode};
+use crate::framing::{self, append_prefix};
 use crate::kv::{self, Found};
 use crate::unary::Reply;
 
@@ -35,21 +36,22 @@ pub(super) fn start(ctx: CallContext, request: RangeRequest) -> Reply {
 }
 
 fn respond(
-    mut page: RangeResponse,
+    mut answer: Answer<RangeResponse>,
     result: &RangeResult,
     is_stored: bool,
 ) -> Result<Response<Body>> {
+    let page = &mut answer.message;
     if let ([only], [(_, row), ..]) = (&page.kvs[..], &result.rows[..])
         && only.value.len() > limits::RESPONSE_CHUNK
         && only.encoded_len() > kv::max_page_size()
         && is_stored
     {
         let only = page.kvs.remove(0);
-        let head = before_value(&page, only)?;
+        let head = before_value(page, only)?;
         let pieces = std::iter::once(Ok(head)).chain(chunks(Arc::downgrade(row), row.value.len()));
         return Ok(framing::streamed(stream::iter(pieces).boxed()));
     }
-    encode(&page).map(framing::single)
+    answer.into_grpc()
 }
 
 /// Returns the beginning of the message that has `page` and this key. The value comes last.
@@ -83,6 +85,7 @@ mod tests {
     use super::*;
     use crate::convert::key_value;
     use crate::error::Code;
+    use crate::framing::encode;
 
     #[test]
     fn the_pieces_are_the_page_and_do_not_keep_its_value() {

@@ -94,30 +94,41 @@ impl ResponseBudget {
         source: ErasedBody,
         when_full: WhenFull,
     ) -> Option<Reservation<'_>> {
-        let now = Instant::now();
-        let mut evicted = Vec::new();
         let mut table = self.table.lock();
-        if !table.fits(&data, self.pool) {
-            for (due, id) in table.slowest_first() {
-                if table.fits(&data, self.pool) || (due > now && when_full == WhenFull::Refuse) {
-                    break;
-                }
-                evicted.extend(table.remove(id));
-            }
-        }
-        let frame = HeldFrame { data, sent: 0, due: now + limits::RESPONSE_LAG, source };
+        let evicted = table.evict_until(when_full, |table| table.fits(&data, self.pool));
+        let due = Instant::now() + limits::RESPONSE_LAG;
+        let frame = HeldFrame { data, sent: 0, due, source };
         // Other pools may have lowered the allowance since the evictions.
         let is_admitted = when_full == WhenFull::Evict || table.fits(&frame.data, self.pool);
         let id = is_admitted.then(|| table.insert(frame, self.pool));
-        // Bodies run code when they are dropped, which must not happen under the lock.
         drop(table);
-        for Borrower(connection) in evicted.iter().filter_map(|frame| frame.source.downcast_ref()) {
-            connection.evict();
-        }
-        if !evicted.is_empty() {
-            warn_deduplicated("unsent responses exceed their memory: closed the slowest");
-        }
+        close(evicted);
         id.map(|id| Reservation { budget: self, id })
+    }
+
+    /// Takes memory for a response that is about to be built, and evicts the frames of slow clients for
+    /// it. Any size fits while the budget holds nothing else.
+    pub(super) fn reserve_to_build(&self, len: usize) -> Option<memory::Reservation> {
+        if memory::budget().spare_during_restore().is_some_and(|it| self.pool.used() + len > it) {
+            return None;
+        }
+        let fits = || self.pool.used() == 0 || len <= self.spare();
+        let mut table = self.table.lock();
+        let evicted = table.evict_until(WhenFull::Refuse, |_| fits());
+        let reservation = fits().then(|| self.pool.reserve(len));
+        drop(table);
+        close(evicted);
+        reservation
+    }
+
+    /// Returns about the largest size for which [`ResponseBudget::reserve_to_build`] succeeds.
+    pub(super) fn room_to_build(&self) -> usize {
+        let (now, table) = (Instant::now(), self.table.lock());
+        let slow = table.frames.values().filter(|frame| frame.due <= now);
+        match self.pool.used().saturating_sub(slow.map(|frame| frame.data.len()).sum()) {
+            0 => usize::MAX,
+            kept => self.pool.allowance().saturating_sub(kept),
+        }
     }
 
     /// Returns how many bytes fit without a refusal or an eviction.
@@ -134,7 +145,36 @@ impl ResponseBudget {
     }
 }
 
+/// Closes the connections that have borrowed evicted frames. Bodies run code when they are dropped, so
+/// this must not be called under the table's lock.
+fn close(evicted: Vec<HeldFrame>) {
+    for Borrower(connection) in evicted.iter().filter_map(|frame| frame.source.downcast_ref()) {
+        connection.evict();
+    }
+    if !evicted.is_empty() {
+        warn_deduplicated("unsent responses exceed their memory: closed the slowest");
+    }
+}
+
 impl Table {
+    /// Removes the frames of the slowest clients, as far as `when_full` allows, and returns them.
+    fn evict_until(
+        &mut self,
+        when_full: WhenFull,
+        fits: impl Fn(&Table) -> bool,
+    ) -> Vec<HeldFrame> {
+        let (now, mut evicted) = (Instant::now(), Vec::new());
+        if !fits(self) {
+            for (due, id) in self.slowest_first() {
+                if fits(self) || (due > now && when_full == WhenFull::Refuse) {
+                    break;
+                }
+                evicted.extend(self.remove(id));
+            }
+        }
+        evicted
+    }
+
     /// A frame of any size fits while there is no other.
     fn fits(&self, data: &Bytes, pool: &Pool) -> bool {
         self.frames.is_empty()
@@ -225,6 +265,22 @@ mod tests {
         assert_eq!(budget.spare(), 3 * MIB);
         drop((fast, trickling, newcomer, write));
         assert_eq!(budget.pool.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_in_the_making_counts_and_displaces_only_slow_clients() {
+        let budget = ResponseBudget::new(Pool::fixed(8 * MIB));
+        let alone = budget.reserve_to_build(9 * MIB).unwrap();
+        assert!(budget.reserve_to_build(1).is_none());
+        drop(alone);
+        let stalled = read(&budget, 6 * MIB).unwrap();
+        assert_eq!(budget.room_to_build(), 2 * MIB);
+        assert!(budget.reserve_to_build(3 * MIB).is_none());
+        advance(limits::RESPONSE_LAG).await;
+        assert_eq!(budget.room_to_build(), usize::MAX);
+        let _building = budget.reserve_to_build(3 * MIB).unwrap();
+        assert!(stalled.next_chunk().is_none());
+        assert_eq!(budget.room_to_build(), 5 * MIB);
     }
 
     #[tokio::test(start_paused = true)]

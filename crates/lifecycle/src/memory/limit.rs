@@ -20,8 +20,7 @@ const RESERVED_PER_WORKER: u64 = 4 << 20;
 pub(super) fn read_limit() -> usize {
     let cgroups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let files = limit_files(&cgroups);
-    // A cgroup without a limit has `max`, which is no number.
-    let read = |file: &PathBuf| read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    let read = |file: &PathBuf| parse_limit(&read_to_string(file).ok()?);
     let machine = parse_size(&read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
     let data_limit = getrlimit(Resource::Data).current;
     let data_limit = data_limit.map(|limit| within_data_limit(limit, worker_threads()));
@@ -57,7 +56,9 @@ fn limit_files(cgroups: &str) -> Vec<PathBuf> {
         let (root, names, path): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..]
         {
             [_, "", path] => ("/sys/fs/cgroup", &["memory.max", "memory.high"], path),
-            [_, "memory", path] => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"], path),
+            [_, "memory", path] => {
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes", "memory.stat"], path)
+            }
             _ => continue,
         };
         for group in Path::new(path.trim_start_matches('/')).ancestors() {
@@ -65,6 +66,13 @@ fn limit_files(cgroups: &str) -> Vec<PathBuf> {
         }
     }
     files
+}
+
+/// Returns the limit in one of those files. A container does not see its parent cgroups, but version 1
+/// shows their least limit in `memory.stat`. A cgroup without a limit has `max`, which is no number.
+fn parse_limit(text: &str) -> Option<u64> {
+    let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
 }
 
 /// Returns the bytes of a line such as `MemTotal: 2048 kB`.
@@ -89,8 +97,11 @@ mod tests {
     #[test]
     fn the_limits_of_the_machine_and_of_parent_cgroups_are_found() {
         assert_eq!(parse_size("MemTotal:    2048 kB\nMemFree: 1 kB\n", "MemTotal:"), Some(2 << 20));
+        let files = ["4096\n", "max\n", "rss 1\nhierarchical_memory_limit 8192\n", "rss 1\n"];
+        assert_eq!(files.map(parse_limit), [Some(4096), None, Some(8192), None]);
         let expected = [
             "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+            "/sys/fs/cgroup/memory/memory.stat",
             "/sys/fs/cgroup/a/b/memory.max",
             "/sys/fs/cgroup/a/b/memory.high",
             "/sys/fs/cgroup/a/memory.max",

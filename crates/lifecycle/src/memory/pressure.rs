@@ -52,7 +52,7 @@ impl Defragmentation {
         let overhead = resident.saturating_sub(state);
         self.baseline = self.baseline.min(overhead);
         let growth = shares::GROWTH.of(limit);
-        if overhead >= self.baseline + growth && resident >= shares::DEFRAGMENT_FROM.of(limit) {
+        if overhead >= self.baseline + growth && resident >= shares::SAFE_STATE.of(limit) {
             self.baseline = overhead;
             // Growth ends a pass. While a backup keeps the old values, copies only add to them.
             self.remaining = if self.remaining == 0 { state } else { 0 };

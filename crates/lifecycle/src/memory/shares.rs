@@ -9,20 +9,18 @@
 //! | `TWO_STATES` | 896 MiB | the old and the new state of a restore or a snapshot, beside the program |
 //! | `SHARED_SNAPSHOT` | 204 MiB | for new edges, a server holds its keys once more encoded, and their later changes. With more, edges get the keys in use |
 //! | `CEILING` | 682 MiB | where writes stop under a quota that is too large, so that servers can still serve and delete |
-//! | `SAFE_STATE` | 512 MiB | more than the automatic quota allows, so a smaller state is never the cause of a shortage |
+//! | `SAFE_STATE` | 512 MiB | more than the automatic quota allows, and half of the memory: up to this, a second copy still fits. Clients get what the state leaves of it, and beyond it the values are copied together |
 //! | `SNAPSHOT_RESERVE` | 128 MiB | a server that stays behind at high pressure has this much left to catch up |
 //! | `COPIES` | 128 MiB | each kind of copy that is being sent. A larger copy is sent alone |
 //! | `REPLAYED_LOG` | 64 MiB | a starting server reads the rest of its log twice |
 //! | `LINK_RESPONSE` | 64 MiB | decoding takes a multiple of it |
 //! | `REGISTRATIONS` | 16 MiB | an agent keeps several copies of its apps' definitions |
 //! | **Clients** | | |
-//! | `STATE_AND_TRAFFIC` | 512 MiB | the other half is for caches, copies and the program |
 //! | `MAX_TRAFFIC` | 384 MiB | a small state can grow while clients hold their part |
 //! | `MIN_TRAFFIC` | 128 MiB | a full store must still be read |
 //! | `LARGE_POOL` | 256 MiB | connections, streams, watches and bodies, of which clients keep thousands |
 //! | `MEDIUM_POOL` | 128 MiB | waiters and proposals. Requests and responses have theirs in `limits` |
 //! | `SMALL_POOL` | 64 MiB | buffers and events, which are short-lived. Also the minimum for connections |
-//! | `CRAMPED_RESPONSE` | 32 MiB | beside more than a safe state, each thread must still be able to build a response |
 //! | `POOL_MINIMUM` | 8 MiB | no kind of request starves. Also all that callers without rights get |
 //! | `EDGE_CONNECTIONS` | 128 MiB | what a source gives to edges even while its memory is short |
 //! | **Caches** | | |
@@ -30,7 +28,6 @@
 //! | `RESPONSE_CACHE` | 32 MiB | Consul's responses, which many waiters share |
 //! | `SMALL_CACHE` | 16 MiB | DNS answers, and encoded watch events |
 //! | **Resident memory** | | |
-//! | `DEFRAGMENT_FROM` | 512 MiB | below this, fragmentation leaves room for a second state |
 //! | `GROWTH` | 64 MiB | more than noise: values are copied together again, and a backup is what takes the memory |
 //! | `PRESSURE_HIGH` | 819 MiB | the level of all other warnings |
 //! | `PRESSURE_FULL` | 896 MiB | refusals begin early enough for the requests in progress |
@@ -38,6 +35,8 @@
 
 /// The program, the buffers of the log, and what the allocator has not returned yet.
 const PROGRAM: usize = 64 << 20;
+/// The part of that which a server takes before it has data or clients.
+pub(super) const IDLE_PROGRAM: usize = 16 << 20;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Share(usize, usize);
@@ -69,19 +68,16 @@ shares! {
     REPLAYED_LOG = 1 / 16,
     LINK_RESPONSE = 1 / 16,
     REGISTRATIONS = 1 / 64,
-    STATE_AND_TRAFFIC = 1 / 2,
     MAX_TRAFFIC = 3 / 8,
     MIN_TRAFFIC = 1 / 8,
     LARGE_POOL = 1 / 4,
     MEDIUM_POOL = 1 / 8,
     SMALL_POOL = 1 / 16,
-    CRAMPED_RESPONSE = 1 / 32,
     POOL_MINIMUM = 1 / 128,
     EDGE_CONNECTIONS = 1 / 8,
     RECENT_CHANGES = 1 / 16,
     RESPONSE_CACHE = 1 / 32,
     SMALL_CACHE = 1 / 64,
-    DEFRAGMENT_FROM = 1 / 2,
     GROWTH = 1 / 16,
     PRESSURE_HIGH = 4 / 5,
     PRESSURE_FULL = 7 / 8,
