@@ -45,6 +45,32 @@ fn a_server_whose_clock_is_behind_the_backup_restores_only_keys() {
 }
 
 #[test]
+fn keys_that_exceed_the_quota_are_refused_before_the_first_change() {
+    let server = Agent::start(AgentSpec::server("server").with("limits: { quota: 1MiB }"));
+    let fill = |prefix: &str| {
+        for number in 0..6 {
+            let path = format!("/v1/kv/{prefix}/{number}");
+            assert_eq!(server.client().put(&path, "x".repeat(100_000)).unwrap().status, 200);
+        }
+    };
+    fill("web");
+    run_ok(&server, "remora snapshot save b.snap");
+    assert_eq!(server.client().delete("/v1/kv/web/?recurse").unwrap().status, 200);
+    run_ok(&server, "remora kv put web/new current");
+    fill("other");
+    for flags in ["--dry-run", ""] {
+        let (_, error) =
+            fails(&server, &format!("remora snapshot restore b.snap --prefix web/ {flags}"));
+        assert_has(&error, &["nothing was restored", "quota of 1 MiB"]);
+        assert_eq!(value(&server, "web/new").as_deref(), Some("current"));
+    }
+    run_ok(&server, "remora snapshot restore b.snap --prefix web/1");
+    // The deletions of a restore make room for its writes.
+    run_ok(&server, "remora snapshot restore b.snap --keys-only");
+    assert!(value(&server, "web/5").is_some() && value(&server, "other/0").is_none());
+}
+
+#[test]
 fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
     const OLD: &str = "00000000-0000-4000-8000-00000000000a";
     const NEW: &str = "00000000-0000-4000-8000-00000000000b";

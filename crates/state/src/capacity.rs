@@ -168,15 +168,20 @@ impl Bounds {
         self.live.saturating_sub(self.weigh(usage).keys) + self.total / 8
     }
 
+    /// Returns the memory for a backup's file and its data together.
+    pub(crate) fn restore_room(self, usage: Usage) -> u64 {
+        self.restore_room.saturating_sub(usage.live())
+    }
+
     /// Returns the size of the largest backup file.
     pub(crate) fn staged(self, usage: Usage) -> u64 {
-        self.max_file.min(self.restore_room.saturating_sub(usage.live()))
+        self.max_file.min(self.restore_room(usage))
     }
 
     /// Returns how much live data may be read from the staged file, in bytes of the quota. A server
     /// holds the old data, the file and the new data at once.
     pub(crate) fn restored(self, usage: Usage) -> u64 {
-        self.max_restored.min(self.restore_room.saturating_sub(usage.live() + usage.staged))
+        self.max_restored.min(self.restore_room(usage).saturating_sub(usage.staged))
     }
 
     pub fn tombstones(self) -> u64 {

@@ -144,7 +144,7 @@ pub use rows::{
 };
 pub use scope::{Extent, SnapshotScope, View};
 pub use size_limits::SizeLimits;
-pub use snapshot::backup::{BackupError, BackupHead, BackupReader, backup_end};
+pub use snapshot::backup::{BackupError, BackupHead, BackupReader, BackupSummary, backup_end};
 pub use snapshot::format::{Decoder, SnapshotError};
 pub use space_effect::SpaceEffect;
 pub use topic::Topic;

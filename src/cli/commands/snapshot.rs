@@ -19,7 +19,7 @@ use anyhow::Context as _;
 use serde_json::json;
 
 use remora_import::etcd::has_magic;
-use remora_state::{BackupHead, BackupReader, State};
+use remora_state::{BackupHead, BackupReader, BackupSummary, State};
 use remora_text::units::{Unit, count};
 
 use crate::agent::Signals;
@@ -88,14 +88,12 @@ async fn save_dated(dir: &Path, keep: Option<NonZeroUsize>, api: &ApiArgs) -> Re
 async fn save(file: &Path, api: &ApiArgs) -> Result {
     let api = api.open()?;
     let mut target = Target::open(file)?;
-    let mut reader = BackupReader::default();
-    let mut len = 0;
+    let mut reader = BackupReader::verifier();
     let progress = Progress::new("saving", Unit::Bytes, None);
     let download = async {
         let mut backup = api.download_backup().await?;
         while let Some(chunk) = backup.next_chunk().await? {
             progress.add(chunk.len());
-            len += chunk.len() as u64;
             let written = target.file().write_all(&chunk);
             written.with_context(|| format!("cannot write {}", target_name(file)))?;
             reader.push(&chunk)?;
@@ -109,9 +107,9 @@ async fn save(file: &Path, api: &ApiArgs) -> Result {
         signal = signals.next() => return Err(interrupted(signal, "receiving the response")),
     }
     drop(progress);
-    let (BackupHead { revision, keys, instances, sealed_authority, .. }, state) =
-        reader.finish()?;
-    if !state.is_restorable(len) {
+    let BackupSummary { head, has_root, is_restorable, .. } = reader.summarize()?;
+    let BackupHead { revision, keys, instances, sealed_authority, .. } = head;
+    if !is_restorable {
         note!("remora: warning: only larger servers can restore this much data");
     }
     let is_stream = matches!(target, Target::Stream(_));
@@ -121,7 +119,7 @@ async fn save(file: &Path, api: &ApiArgs) -> Result {
             "remora: warning: the backup is saved, but the cluster has not recorded that: {error}"
         );
     }
-    if sealed_authority.is_empty() && state.identity().root.is_some() {
+    if sealed_authority.is_empty() && has_root {
         note!("remora: warning: {LACKS_CA}");
     }
     let contents = [count(keys, "key"), count(instances, "instance")].join(", ");
@@ -138,7 +136,8 @@ fn target_name(file: &Path) -> String {
 }
 
 pub(super) fn read_backup(file: &Path) -> Result<(BackupHead, State)> {
-    Source::open(file)?.read(None)
+    let mut source = Source::open(file)?;
+    Ok(source.read(BackupReader::default(), None)?.finish().context(source.name)?)
 }
 
 fn inspect(file: &Path, output: OutputArgs) -> Result {
@@ -146,7 +145,7 @@ fn inspect(file: &Path, output: OutputArgs) -> Result {
     if has_magic(&source.start) {
         return print_summary(&etcd::summarize(file, &etcd::read(&source)?), output);
     }
-    let (head, _) = source.read(None)?;
+    let head = source.verify(None)?.head;
     let summary = json!({
         "file": serde_json::to_value(file)?,
         "cluster": format!("{:032x}", head.cluster),

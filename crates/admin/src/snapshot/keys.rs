@@ -14,11 +14,12 @@ use serde::Deserialize;
 
 use remora_admin_api::RestoredKeys;
 use remora_cluster::{AuthenticatedCaller, Cluster};
-use remora_model::{Revision, limits};
-use remora_state::{Command, ConsulTxnOp, KeyOp, KeyPut, OpError, Outcome};
+use remora_model::{Applied, Revision, limits};
+use remora_state::{Command, ConsulTxnOp, KeyOp, KeyPut, OpError, Outcome, Proposal, State};
+use remora_text::units::human_bytes;
 
 use super::differences::{self, KeyChange, KeyChanges};
-use super::upload::{KEYS_ALONE, Transition};
+use super::upload::Transition;
 use super::{Limiter, admit};
 use crate::cluster::{ApiError, Result};
 use crate::{AdminState, json};
@@ -43,13 +44,15 @@ pub async fn restore(
 ) -> Result<Response> {
     let permit = admit(&parts, limiter)?;
     let since = since.unwrap_or_else(|| parts.cluster.snapshot().revision());
-    let plan = Transition::with_upload(&parts, body, KEYS_ALONE, move |transition| {
+    let plan = Transition::with_upload(&parts, body, None, move |transition| {
         let mut changes = differences::keys(&transition, Some(&prefix));
         let differing = changes.len();
         // No summary has announced the loss of a later write.
         changes.retain(|key, _| transition.before.key_changed(key) <= since);
         let skipped = (differing - changes.len()) as u64;
-        Ok((permit, skipped, plan(changes)))
+        let transactions = plan(changes);
+        rehearse(&transition.before, &transactions)?;
+        Ok((permit, skipped, transactions))
     });
     let (_permit, skipped, transactions) = plan.await?;
     let mut result = RestoredKeys { skipped, ..RestoredKeys::default() };
@@ -64,6 +67,34 @@ pub async fn restore(
     let RestoredKeys { written, deleted, .. } = result;
     tracing::warn!(written, deleted, "keys restored from a backup");
     Ok(json(&result))
+}
+
+/// Applies the transactions to a copy of the state. Fails if the quota would stop them halfway, and then
+/// refuse the writes of every other client.
+pub(super) fn rehearse(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Result<()> {
+    let mut state = state.clone();
+    for ops in transactions {
+        let at = Applied { index: state.applied().index + 1, ..state.applied() };
+        let proposal = Proposal { stamp: state.stamp(), command: Command::ConsulTxn(ops.clone()) };
+        let (outcome, changes) = state.apply(at, &proposal);
+        let refusal = match outcome {
+            Outcome::Refused(refusal) => Some(refusal),
+            Outcome::Sequence(Err(failures)) => failures.into_iter().find_map(|it| match it.why {
+                OpError::Refused(refusal) => Some(refusal),
+                _ => None,
+            }),
+            _ => None,
+        };
+        if let Some(refusal) = refusal {
+            return Err(ApiError::Request(format!(
+                "nothing was restored: the keys do not fit into the quota of {} ({refusal}). Restore a \
+                 longer prefix, delete other keys, or raise the quota",
+                human_bytes(state.quota().limit)
+            )));
+        }
+        state.apply_changes(&changes);
+    }
+    Ok(())
 }
 
 /// Returns transactions that make the changes. Deletions come first, because they may free the quota.

@@ -12,7 +12,8 @@ use remora_admin_api::{KeyRead, RestoreSummary};
 use remora_cluster::RestoreOptions;
 use remora_model::NodeId;
 
-use super::upload::{KEYS_ALONE, Transition};
+use super::keys::{plan, rehearse};
+use super::upload::Transition;
 use super::{Limiter, admit, affected, credentials, differences};
 use crate::cluster::{ApiError, Result};
 use crate::survey::{Scheduler, key_reads};
@@ -44,7 +45,7 @@ pub async fn show(
         with_access: is_set(&params.with_access),
         allow_open: is_set(&params.allow_open),
     };
-    let options = if is_full_restore { options } else { KEYS_ALONE };
+    let options = is_full_restore.then_some(options);
     let summary = Transition::with_upload(&parts, body, options, move |transition| {
         // The work continues if the client disconnects, and so must the limit on it.
         let _permit = permit;
@@ -83,7 +84,9 @@ pub(super) fn summarize(
         revived: Vec::new(),
         affected: affected::apps(before, prefix.map_or(after, |_| before), &keys, reads),
     };
-    if prefix.is_none() {
+    if prefix.is_some() {
+        rehearse(before, &plan(keys))?;
+    } else {
         summary.changes.extend(differences::besides_keys(before, after));
         summary.kept.extend(differences::kept_settings(transition));
         summary.kept.extend(differences::kept_access(transition));

@@ -7,7 +7,7 @@ use axum::body::Body;
 use futures::StreamExt as _;
 use http::StatusCode;
 
-use remora_cluster::{Consistency, RestoreOptions, TrailerStripper, unpack_upload};
+use remora_cluster::{Cluster, Consistency, RestoreOptions, TrailerStripper, unpack_upload};
 use remora_http::pieces;
 use remora_lifecycle::memory::{self, Pressure};
 use remora_lifecycle::run_blocking;
@@ -44,14 +44,20 @@ impl Transition {
         Ok(Transition { before, after, backup })
     }
 
-    /// Reads the backup in a body, and passes the transition to `work`, which may take long.
+    /// Reads the backup in a body, and passes the transition to `work`, which may take long. Without
+    /// `options`, it is a restore of keys alone.
     pub(super) async fn with_upload<T: Send + 'static>(
         parts: &AdminParts,
         body: Body,
-        options: RestoreOptions,
+        options: Option<RestoreOptions>,
         work: impl FnOnce(Transition) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let backup = read_backup(body, &parts.cluster.snapshot()).await?;
+        let reader = match options {
+            Some(_) => parts.cluster.restore_reader(),
+            None => BackupReader::for_file(&parts.cluster.snapshot(), 0),
+        };
+        let (backup, options) =
+            (read_backup(body, reader, &parts.cluster).await?, options.unwrap_or(KEYS_ALONE));
         let before = parts.cluster.read(Consistency::Linearizable).await?;
         let access = options.access(&before);
         let safeguards =
@@ -67,19 +73,17 @@ fn invalid(error: impl ToString) -> ApiError {
     ApiError::Request(error.to_string())
 }
 
-/// Decodes a file in any form that a restore accepts. The file is not kept, and rows that `target`
+/// Decodes a file in any form that a restore accepts. The file is not kept, and rows that the cluster
 /// has too are shared with it, so a recent backup needs little memory.
-async fn read_backup(body: Body, target: &State) -> Result<State> {
+async fn read_backup(body: Body, mut reader: BackupReader, cluster: &Cluster) -> Result<State> {
     let mut file = pin!(unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT)));
-    let (mut reader, mut stripper) =
-        (BackupReader::for_file(target, 0), TrailerStripper::default());
-    let (resident, mut gathered) = (memory::budget().resident(), Vec::new());
+    let (mut stripper, mut gathered) = (TrailerStripper::default(), Vec::new());
     while let Some(piece) = file.next().await {
         gathered.extend(stripper.push(&piece.map_err(invalid)?));
         if gathered.len() < BATCH {
             continue;
         }
-        reader = match decode(reader, std::mem::take(&mut gathered), resident).await {
+        reader = match decode(reader, std::mem::take(&mut gathered), cluster).await {
             Ok(reader) => reader,
             Err(error) => {
                 // A client that is still sending would lose the response.
@@ -89,16 +93,20 @@ async fn read_backup(body: Body, target: &State) -> Result<State> {
         };
     }
     gathered.extend(stripper.finish().map_err(invalid)?);
-    Ok(decode(reader, gathered, resident).await?.finish().map_err(invalid)?.1)
+    Ok(decode(reader, gathered, cluster).await?.finish().map_err(invalid)?.1)
 }
 
-/// Fails if memory has run short since it was at `resident`. The reader's own limit is an estimate
-/// for the servers as a whole, and a preview must not endanger this one.
-async fn decode(mut reader: BackupReader, bytes: Vec<u8>, resident: usize) -> Result<BackupReader> {
+/// Fails once the memory is needed elsewhere, by clients or by a restore that has begun meanwhile.
+async fn decode(
+    mut reader: BackupReader,
+    bytes: Vec<u8>,
+    cluster: &Cluster,
+) -> Result<BackupReader> {
     let decoded = run_blocking(move || reader.push(&bytes).map(|()| reader)).await;
     let reader = decoded.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(invalid)?;
     let budget = memory::budget();
-    if budget.sample() >= Pressure::Full || budget.has_run_short_since(resident) {
+    let staged = cluster.snapshot().usage().staged;
+    if budget.sample() >= Pressure::Full || staged > 0 && !budget.has_room_for(staged) {
         let why = "this server has too little memory to hold the backup beside its data";
         return Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()));
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 
-use remora_lifecycle::{rng, run_blocking};
+use remora_lifecycle::{memory, rng, run_blocking};
 use remora_model::{Feature, Revision, limits};
 use remora_state::{
     AccessAfterRestore, BackupError, BackupReader, Command, CommandRejected, Outcome, Replacement,
@@ -94,6 +94,8 @@ struct RestoreSession<'a> {
     lineage: u64,
     stripper: TrailerStripper,
     gathered: BytesMut,
+    /// Measures the pieces before they enter the log.
+    reader: BackupReader,
     options: RestoreOptions,
 }
 
@@ -113,6 +115,7 @@ impl Cluster {
             lineage: rng::random(),
             stripper: TrailerStripper::default(),
             gathered: BytesMut::new(),
+            reader: BackupReader::default(),
             options,
         };
         let mut pieces = pin!(pieces);
@@ -125,8 +128,12 @@ impl Cluster {
                 }
             };
             if let Err(error) = pushed {
-                let is_uploading =
-                    matches!(error, RestoreError::Refused(CommandRejected::Restore(_)));
+                let is_uploading = match &error {
+                    RestoreError::Backup(BackupError::Magic) => false,
+                    RestoreError::Backup(_)
+                    | RestoreError::Refused(CommandRejected::Restore(_)) => true,
+                    _ => false,
+                };
                 restoring.upload.discard().await;
                 // A client that is still sending would lose the response.
                 while is_uploading && pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
@@ -134,6 +141,12 @@ impl Cluster {
             }
         }
         Ok(restoring.finish().await)
+    }
+
+    /// Returns a reader that stops where a restore of everything would not fit, for both the restore and
+    /// its dry run.
+    pub fn restore_reader(&self) -> BackupReader {
+        BackupReader::for_upload(&self.snapshot(), memory::budget().in_use())
     }
 
     /// Returns the result of a restore whose proposal failed, if it was committed nevertheless.
@@ -201,6 +214,12 @@ impl RestoreSession<'_> {
         let last = std::mem::take(&mut self.stripper).finish()?;
         self.gather(&last).await?;
         self.stage().await?;
+        // Clients may have taken memory during the upload. A smaller server says nothing about the others.
+        let budget = memory::budget();
+        let is_smaller = self.cluster.snapshot().is_below_majority(budget.server().two_states());
+        if !is_smaller && !budget.has_room_for(self.reader.footprint()) {
+            return Err(BackupError::NoRoom.into());
+        }
         let id = self.upload.id;
         let lineage = self.lineage;
         let allow_open = self.options.allow_open;
@@ -241,19 +260,19 @@ impl RestoreSession<'_> {
 
     async fn stage(&mut self) -> Result<(), RestoreError> {
         let bytes: Bytes = self.gathered.split().freeze();
-        if self.upload.offset == 0 {
-            // Data that is not a backup is rejected before it enters the log.
-            let state = self.cluster.snapshot();
-            let mut reader = BackupReader::for_restore(&state);
-            reader.push(&bytes)?;
-            if let Some(head) = reader.head() {
-                self.options.check_revocations(&state, head.cluster)?;
-            }
-            if bytes.is_empty() {
-                return Err(BackupError::Short(0).into());
-            }
-        } else if bytes.is_empty() {
-            return Ok(());
+        let is_first = self.upload.offset == 0;
+        if bytes.is_empty() {
+            return if is_first { Err(BackupError::Short(0).into()) } else { Ok(()) };
+        }
+        if is_first {
+            self.reader = self.cluster.restore_reader().counting();
+        }
+        // What is no backup, or does not fit, is rejected before it enters the log.
+        let (mut reader, piece) = (std::mem::take(&mut self.reader), bytes.clone());
+        let read = run_blocking(move || reader.push(&piece).map(|()| reader)).await;
+        self.reader = read.map_err(|error| CommandRejected::Restore(error.to_string()))??;
+        if is_first && let Some(head) = self.reader.head() {
+            self.options.check_revocations(&self.cluster.snapshot(), head.cluster)?;
         }
         Ok(self.upload.push(bytes).await.map_err(RestoreError::Staging)??)
     }

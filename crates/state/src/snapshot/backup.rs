@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use remora_model::{Applied, Index, Revision, limits};
 
 use super::format::{Decoder, SnapshotError};
+use super::sections::Counted;
 use crate::State;
 use crate::capacity::{Bounds, MajorityCapacity};
 use crate::footprint::Usage;
@@ -80,11 +81,30 @@ pub enum BackupError {
          data: delete that first, or give them more memory or disk"
     )]
     OverCapacity(u64),
+    #[error(
+        "the restore needs more memory than the servers have beside their data and clients. \
+         Restore only the keys, with --keys-only or --prefix; or first delete the data and compact \
+         its history; or give the servers more memory"
+    )]
+    NoRoom,
+}
+
+/// What a command reports about a backup that it has verified.
+#[derive(Debug)]
+pub struct BackupSummary {
+    pub head: BackupHead,
+    /// The cluster had edges or relays.
+    pub has_edges: bool,
+    /// Its agents had a certificate authority.
+    pub has_root: bool,
+    /// An empty cluster of its size accepts the backup. That fails only far above the automatic quota.
+    pub is_restorable: bool,
 }
 
 impl BackupHead {
-    fn of(state: &State) -> BackupHead {
-        let catalog = &state.catalog;
+    /// `counts` has the rows that the state lacks.
+    fn of(state: &State, mut counts: Counted) -> BackupHead {
+        counts.add(state);
         BackupHead {
             cluster: state.identity.cluster,
             lineage: state.identity.lineage,
@@ -94,11 +114,11 @@ impl BackupHead {
             index: state.index,
             revision: state.revision,
             members: state.members.len() as u64,
-            keys: state.keys.len() as u64,
-            leases: state.leases.len() as u64,
-            nodes: catalog.nodes.len() as u64,
-            instances: catalog.instances.len() as u64,
-            checks: catalog.checks.len() as u64,
+            keys: counts.keys,
+            leases: counts.leases,
+            nodes: counts.nodes,
+            instances: counts.instances,
+            checks: counts.checks,
             sealed_authority: Vec::new(),
         }
     }
@@ -112,7 +132,7 @@ impl State {
 
     /// Like [`State::back_up`], with [`BackupHead::sealed_authority`].
     pub fn back_up_with(&self, sealed_authority: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        let head = match postcard::to_vec(&BackupHead::of(self)) {
+        let head = match postcard::to_vec(&BackupHead::of(self, Counted::default())) {
             Ok(head) => [&head, sealed_authority].concat(),
             Err(error) => unreachable!("a head is plain data: {error}"),
         };
@@ -164,6 +184,8 @@ pub struct BackupReader {
     read: u64,
     /// Reads the body, once the head is complete. Without one, everything is read.
     decoder: Option<Decoder>,
+    /// The length of the largest file, and the memory for the file and its data together.
+    upload_limits: Option<(u64, u64)>,
 }
 
 /// Receives the decompressed bytes.
@@ -214,6 +236,37 @@ impl BackupReader {
         target.bounds().map_or_else(BackupReader::default, within)
     }
 
+    /// Returns a reader that verifies a backup in little memory, for [`BackupReader::summarize`].
+    pub fn verifier() -> BackupReader {
+        BackupReader::default().counting()
+    }
+
+    /// Returns a reader that also stops where the restore of the whole file into `target` would not fit.
+    /// `in_use` is the memory that a server's data and clients really take.
+    pub fn for_upload(target: &State, in_use: u64) -> BackupReader {
+        let limits = |bounds: Bounds| {
+            let usage = target.usage();
+            // This upload replaces an abandoned one.
+            let unaccounted = in_use.saturating_sub(usage.live() + usage.staged);
+            (bounds.staged(usage), bounds.restore_room(usage).saturating_sub(unaccounted))
+        };
+        BackupReader {
+            upload_limits: target.bounds().map(limits),
+            ..BackupReader::for_file(target, 0)
+        }
+    }
+
+    /// Makes the reader count the rows instead of keeping them.
+    pub fn counting(mut self) -> BackupReader {
+        let decoder = self.decoder.take().unwrap_or_else(|| Decoder::new(SnapshotScope::Server));
+        BackupReader { decoder: Some(decoder.counting()), ..self }
+    }
+
+    /// Returns the memory that the data which was read so far takes in a restore.
+    pub fn footprint(&self) -> u64 {
+        self.body.as_ref().map_or(0, |(_, unpacker)| unpacker.get_ref().decoder.footprint())
+    }
+
     fn within(bounds: Bounds, target: &State, len: u64) -> BackupReader {
         let max = bounds.restored(Usage { staged: len, ..target.usage() });
         let mut decoder = Decoder::new(SnapshotScope::Server).only_live().with_memory_limit(max);
@@ -231,7 +284,16 @@ impl BackupReader {
         let (now, last) = bytes.split_at(bytes.len().saturating_sub(TAIL));
         self.last = last.to_vec();
         self.sum.update(now);
-        self.unpack(now)
+        self.unpack(now)?;
+        let (Some((max_len, room)), Some((_, unpacker))) = (self.upload_limits, &mut self.body)
+        else {
+            return Ok(());
+        };
+        unpacker.flush().map_err(|_| unpacker.get_ref().error(self.read))?;
+        if self.read + self.footprint() > room {
+            return Err(BackupError::NoRoom);
+        }
+        if self.read > max_len { Err(BackupError::OverCapacity(max_len)) } else { Ok(()) }
     }
 
     fn unpack(&mut self, piece: &[u8]) -> Result<(), BackupError> {
@@ -259,6 +321,30 @@ impl BackupReader {
 
     /// Returns the state, after all pieces were read.
     pub fn finish(self) -> Result<(BackupHead, State), BackupError> {
+        self.finish_with_counts().map(|(head, state, _)| (head, state))
+    }
+
+    /// Like [`BackupReader::finish`], also for a reader that keeps no rows.
+    pub fn summarize(self) -> Result<BackupSummary, BackupError> {
+        let len = self.read;
+        let (head, state, mut counts) = self.finish_with_counts()?;
+        counts.add(&state);
+        let is_restorable = state.majority_capacity.is_none_or(|capacity| {
+            // Even an empty cluster has its agents in the catalog.
+            let empty = Usage { staged: len, catalog: capacity.total / 256, ..Usage::default() };
+            let bounds = Bounds::of_majority(capacity, None, empty);
+            len <= bounds.staged(empty) && counts.charge <= bounds.restored(empty)
+        });
+        let has_edges = state.members().any(|member| member.role.follows());
+        Ok(BackupSummary {
+            head,
+            has_edges,
+            has_root: state.identity.root.is_some(),
+            is_restorable,
+        })
+    }
+
+    fn finish_with_counts(self) -> Result<(BackupHead, State, Counted), BackupError> {
         let short = BackupError::Short(self.read);
         let Some((head, mut unpacker)) = self.body else { return Err(short) };
         let Some((END, sum)) = self.last.split_first_chunk() else { return Err(short) };
@@ -268,15 +354,16 @@ impl BackupReader {
             return Err(BackupError::Checksum);
         }
         unpacker.flush().map_err(|_| unpacker.get_ref().error(self.read))?;
+        let counts = unpacker.get_ref().decoder.counted();
         let state = unpacker.into_inner().decoder.finish().map_err(|error| match error {
             SnapshotError::Short(_) => short,
             _ => BackupError::Body(self.read),
         })?;
         let BackupHead { release, sealed_authority, .. } = head.clone();
-        if (BackupHead { release, sealed_authority, ..BackupHead::of(&state) }) != head {
+        if (BackupHead { release, sealed_authority, ..BackupHead::of(&state, counts) }) != head {
             return Err(BackupError::Counts);
         }
-        Ok((head, state))
+        Ok((head, state, counts))
     }
 }
 
@@ -318,17 +405,6 @@ fn read_head(bytes: &[u8]) -> Result<Option<(BackupHead, &[u8])>, BackupError> {
 }
 
 impl State {
-    /// Returns whether an empty cluster of this one's size accepts its backup of `len` bytes. That
-    /// fails only far above the automatic quota.
-    pub fn is_restorable(&self, len: u64) -> bool {
-        self.majority_capacity.is_none_or(|capacity| {
-            // Even an empty cluster has its agents in the catalog.
-            let empty = Usage { staged: len, catalog: capacity.total / 256, ..Usage::default() };
-            let bounds = Bounds::of_majority(capacity, None, empty);
-            len <= bounds.staged(empty) && self.usage().charge() <= bounds.restored(empty)
-        })
-    }
-
     /// Returns whether a server that has only `room` for a restore can hold the staged backup, and
     /// with `is_decoded` its data too. One that is about as large as the majority always can, because
     /// `apply` stops in time. Any other has to try, which takes as long as the restore.

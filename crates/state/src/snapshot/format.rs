@@ -34,7 +34,7 @@ use serde::Serialize;
 
 use remora_model::{Revision, limits};
 
-use super::sections::{self, Tables};
+use super::sections::{self, Counted, Tables};
 use crate::State;
 use crate::scope::SnapshotScope;
 
@@ -242,6 +242,21 @@ impl Decoder {
     pub(super) fn only_live(mut self) -> Decoder {
         self.tables.only_live = true;
         self
+    }
+
+    /// Counts the rows instead of keeping them, so that the memory does not grow with the snapshot.
+    pub(super) fn counting(mut self) -> Decoder {
+        self.tables.counted = Some(Counted::default());
+        self
+    }
+
+    pub(super) fn counted(&self) -> Counted {
+        self.tables.counted.unwrap_or_default()
+    }
+
+    /// Returns the size of what was read so far, as the limit counts it.
+    pub(super) fn footprint(&self) -> u64 {
+        self.tables.footprint()
     }
 
     pub(super) fn check_footprint(&self) -> Result<(), SnapshotError> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use remora_model::{Folded, Index};
 
 use crate::catalog::{Catalog, InstanceEntry, NodeEntry};
+use crate::links::LinkChange;
 use crate::rows::{CheckKey, CheckRow, InstanceRow, NodeRow};
 
 impl Catalog {
@@ -40,6 +41,16 @@ impl Catalog {
         let old = self.checks.insert(row.clone());
         self.tally.replace(old.as_ref(), Some(&row));
         self.summaries.move_check(&key, old.as_deref(), Some(&row));
+    }
+
+    /// Adds the row of a linked catalog, if the change has one.
+    pub fn load_linked(&mut self, change: LinkChange) {
+        match change {
+            LinkChange::Node(name, Some(row)) => self.load_node(name, row),
+            LinkChange::Instance(_, Some(row)) => self.load_instance(row),
+            LinkChange::Check(_, Some(row)) => self.load_check(row),
+            _ => {}
+        }
     }
 
     pub fn load_node_indexes(&mut self, name: &Folded, indexes: [Index; 2]) {

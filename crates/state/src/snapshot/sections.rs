@@ -1,5 +1,6 @@
 //! The sections of a snapshot.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -219,6 +220,29 @@ pub enum RowError {
     DanglingRow(Revision),
 }
 
+/// The rows that were only counted, and not kept.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Counted {
+    pub keys: u64,
+    pub leases: u64,
+    pub nodes: u64,
+    pub instances: u64,
+    pub checks: u64,
+    /// In bytes of the quota.
+    pub charge: u64,
+}
+
+impl Counted {
+    pub fn add(&mut self, state: &State) {
+        self.keys += state.keys.len() as u64;
+        self.leases += state.leases.len() as u64;
+        self.nodes += state.catalog.nodes.len() as u64;
+        self.instances += state.catalog.instances.len() as u64;
+        self.checks += state.catalog.checks.len() as u64;
+        self.charge += state.usage().charge();
+    }
+}
+
 /// A state under construction.
 #[derive(Default)]
 pub struct Tables {
@@ -228,6 +252,9 @@ pub struct Tables {
     import: Option<ImportRecord>,
     /// Old versions, tombstones and a staged backup are left out.
     pub only_live: bool,
+    /// Set if the state keeps only its head, its members and its capacity.
+    pub counted: Option<Counted>,
+    counted_services: BTreeSet<Folded>,
     /// The footprint is in bytes of the quota.
     pub is_charged: bool,
     /// The keys of the state that this one will replace. Equal rows are shared with it.
@@ -242,11 +269,45 @@ impl Tables {
         let versions = self.history.as_ref().map_or(0, |it| self.state.old_versions(&it.history));
         let usage = self.state.usage();
         let size = if self.is_charged { usage.charge() } else { usage.total() + versions };
-        size.saturating_sub(self.shared_bytes)
+        (size + self.counted.map_or(0, |counted| counted.charge)).saturating_sub(self.shared_bytes)
     }
 
     /// Reads the rows of one section. Unknown kinds come from a later release, and are ignored.
     pub fn take(&mut self, kind: u8, part: SnapshotScope, rows: &[u8]) -> Result<(), RowError> {
+        let Some(mut counted) = self.counted else { return self.keep(kind, part, rows) };
+        match kind {
+            HEAD | MEMBERS | MAJORITY_CAPACITY | HISTORY => self.keep(kind, part, rows),
+            KEYS | LEASES | SESSIONS | NODES | INSTANCES | CHECKS | QUERIES | ACL | ACCOUNTS => {
+                // The section gets a state of its own, which is dropped at once.
+                let kept = std::mem::take(&mut self.state);
+                self.keep(kind, part, rows)?;
+                let mut section = std::mem::replace(&mut self.state, kept);
+                self.keep_new_services(&mut section);
+                counted.add(&section);
+                self.counted = Some(counted);
+                Ok(())
+            }
+            LINKS => {
+                let mut section = State::default();
+                each(rows, |(_, row): (Arc<str>, LinkChange)| section.catalog.load_linked(row))?;
+                self.keep_new_services(&mut section);
+                counted.charge += section.usage().charge();
+                self.counted = Some(counted);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The instances of a service may be in any number of sections, and it must count only once.
+    fn keep_new_services(&mut self, section: &mut State) {
+        let names: Vec<Folded> = section.catalog.services.keys().cloned().collect();
+        for name in names.into_iter().filter(|name| !self.counted_services.insert(name.clone())) {
+            section.catalog.services.remove(&name);
+        }
+    }
+
+    fn keep(&mut self, kind: u8, part: SnapshotScope, rows: &[u8]) -> Result<(), RowError> {
         let state = &mut self.state;
         match kind {
             TOMBSTONES | KEPT | PAST | STAGED if self.only_live => Ok(()),

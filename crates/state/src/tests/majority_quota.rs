@@ -172,13 +172,37 @@ fn a_cluster_that_shrinks_later_keeps_its_automatic_quota() {
     assert_eq!(store.state.quota().max, QUOTA / 2);
 }
 
+fn is_restorable(file: &[u8]) -> bool {
+    let mut reader = crate::BackupReader::verifier();
+    reader.push(file).unwrap();
+    reader.summarize().unwrap().is_restorable
+}
+
+#[test]
+fn a_dry_run_and_an_upload_need_the_same_room() {
+    for rows in [LARGE, TINY, LEASES] {
+        let mut source = cluster(QUOTA, Settings::AUTO_QUOTA);
+        fill(&mut source, rows);
+        let (file, target) = (backup(&source.state), cluster(QUOTA, Settings::AUTO_QUOTA).state);
+        let needed = file.len() as u64 + source.state.usage().charge();
+        let room = target.bounds().unwrap().restore_room(target.usage());
+        for (spare, expected) in
+            [(needed, Ok(())), (needed / 8 * 7, Err(crate::BackupError::NoRoom))]
+        {
+            let reader = || crate::BackupReader::for_upload(&target, room - spare);
+            assert_eq!(reader().push(&file), expected);
+            assert_eq!(reader().counting().push(&file), expected);
+        }
+    }
+}
+
 #[test]
 fn a_backup_of_a_full_cluster_fits_an_empty_one_and_its_own() {
     for rows in [LARGE, TINY, LEASES] {
         let mut source = cluster(QUOTA, Settings::AUTO_QUOTA);
         fill(&mut source, rows);
         let file = backup(&source.state);
-        assert!(source.state.is_restorable(file.len() as u64));
+        assert!(is_restorable(&file));
         for mut target in [cluster(QUOTA, Settings::AUTO_QUOTA), source] {
             let outcome = restore(&mut target, &file, 4096);
             assert!(matches!(outcome, Outcome::Restored { .. }), "{outcome:?}");
@@ -201,7 +225,7 @@ fn a_backup_that_needs_larger_servers_is_recognized() {
         let mut source = cluster(QUOTA, 4 * QUOTA);
         (0..keys).for_each(|number| _ = run(&mut source, LARGE(number)));
         let file = backup(&source.state);
-        assert_eq!(source.state.is_restorable(file.len() as u64), fits);
+        assert_eq!(is_restorable(&file), fits);
         let outcome = restore(&mut cluster(QUOTA, Settings::AUTO_QUOTA), &file, 4096);
         assert_eq!(matches!(outcome, Outcome::Restored { .. }), fits, "{outcome:?}");
     }

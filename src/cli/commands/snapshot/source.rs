@@ -8,9 +8,8 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 
 use remora_cluster::{TrailerStripper, Unpacker};
-use remora_import::etcd::{MAGIC_END, Snapshot, has_magic};
-use remora_lifecycle::disk::in_memory;
-use remora_state::{BackupHead, BackupReader, State};
+use remora_import::etcd::{MAGIC_END, Snapshot, has_magic, spool_file};
+use remora_state::{BackupReader, BackupSummary};
 use remora_text::units::Unit;
 
 use super::etcd;
@@ -59,17 +58,27 @@ impl Source {
         if has_magic(&self.start) {
             return etcd::read(self).map(Checked::Etcd);
         }
-        // A pipe can be read only once, so its content is buffered in memory.
-        let mut copy = if self.is_stream { Some(in_memory()?) } else { None };
-        let (head, state) = self.read(copy.as_mut())?;
-        let cluster = state.members().any(|it| it.role.follows()).then_some(head.cluster);
+        // A pipe can be read only once.
+        let mut copy = self.is_stream.then(spool_file).transpose()?;
+        let summary = self.verify(copy.as_mut())?;
+        let cluster = summary.has_edges.then_some(summary.head.cluster);
         Ok(Checked::Backup(copy.map_or_else(|| self.file.try_clone(), Ok)?, cluster))
     }
 
-    /// Reads and verifies the whole backup. Also copies it into the given file, if any.
-    pub(super) fn read(&mut self, mut copy: Option<&mut File>) -> Result<(BackupHead, State)> {
+    /// Verifies the whole backup in little memory. Also copies it into the given file, if any.
+    pub(super) fn verify(&mut self, copy: Option<&mut File>) -> Result<BackupSummary> {
+        let reader = self.read(BackupReader::verifier(), copy)?;
+        Ok(reader.summarize().with_context(|| self.name.clone())?)
+    }
+
+    /// Passes the whole backup to the reader, and returns that.
+    pub(super) fn read(
+        &mut self,
+        mut reader: BackupReader,
+        mut copy: Option<&mut File>,
+    ) -> Result<BackupReader> {
         let progress = Progress::new("checking", Unit::Bytes, None);
-        let (mut stripper, mut reader) = (TrailerStripper::default(), BackupReader::default());
+        let mut stripper = TrailerStripper::default();
         let mut input = self.start.as_slice().chain(&self.file);
         let mut unpacker = Unpacker::default();
         let mut chunk = vec![0; Unpacker::PIECE];
@@ -83,7 +92,8 @@ impl Source {
             progress.add(len);
             let chunk = &chunk[..len];
             if let Some(copy) = &mut copy {
-                copy.write_all(chunk).context("cannot buffer the backup in memory")?;
+                copy.write_all(chunk)
+                    .context("cannot copy the backup to a temporary file (see TMPDIR)")?;
             }
             let backup = unpacker.push(chunk).with_context(|| self.name.clone())?;
             reader.push(&stripper.push(&backup)).with_context(|| self.name.clone())?;
@@ -92,6 +102,6 @@ impl Source {
         reader.push(&stripper.push(&backup)).with_context(|| self.name.clone())?;
         let last = stripper.finish().with_context(|| self.name.clone())?;
         reader.push(&last).with_context(|| self.name.clone())?;
-        Ok(reader.finish().with_context(|| self.name.clone())?)
+        Ok(reader)
     }
 }

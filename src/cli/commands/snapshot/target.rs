@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
 
-use remora_lifecycle::disk::in_memory;
+use remora_import::etcd::spool_file;
 
 use crate::cli::{CliError, Result};
 
@@ -109,7 +109,7 @@ impl PartialFile {
         let beside = PartialFile::create(&target).or_else(|error| match error.kind() {
             // The file is writable but its directory isn't, as with a container's bind mount.
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                Ok(PartialFile { file: in_memory()?, path: None, target, old: None })
+                Ok(PartialFile { file: spool_file()?, path: None, target, old: None })
             }
             _ => Err(error),
         });
