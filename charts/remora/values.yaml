@@ -87,7 +87,7 @@ networkPolicy:
   extraIngress: []
 
 # `limits` of the servers' remora.yaml. `quota` bounds the size of the data, and is read when the
-# cluster bootstraps. Give the servers three times the quota in memory, and six times in storage.
+# cluster bootstraps. Size the servers for it as docs/reference/capacity.md says.
 # With `quota: null`, it follows what they can hold.
 limits:
   quota: 128MiB
@@ -202,7 +202,7 @@ extraVolumeMounts: []
 
 # The pods of the hook Jobs and of the backups.
 jobs:
-  # Unless you change these, the servers' memory limit applies: a restore holds as much data.
+  # Unless you change these, the servers' memory limit applies: the restore of etcd's snapshot holds as much data.
   resources:
     requests: { cpu: 50m, memory: 32Mi }
   podLabels: {}

@@ -5,6 +5,7 @@ The rule of every cell: no agent dies, a refusal is a clear error, and the agent
 
 import contextlib
 import gzip
+import itertools
 import json
 import resource
 import socket
@@ -32,6 +33,16 @@ from .memory_load import (
     require_clear,
     require_reads,
     resolve,
+)
+from .memory_overload import (
+    LISTED,
+    READERS_BY_API,
+    check_commands_beside_server,
+    check_configured_limit,
+    check_parallel_reads,
+    check_two_restores,
+    check_undone_deletion,
+    check_update_of_small_server,
 )
 from .memory_quota import (
     VALUES,
@@ -426,12 +437,20 @@ def cells():
     for workers in (2, 16):
         rows[f"data-limit/restores/workers-{workers}"] = (check_repeated_restores, workers)
         rows[f"data-limit/changing-sizes/workers-{workers}"] = (check_changing_sizes, workers)
+        rows[f"overload/undone-deletion/workers-{workers}"] = (check_undone_deletion, workers)
+        for percent in (0, 33, 90):
+            rows[f"overload/restores/{percent}/workers-{workers}"] = (check_two_restores, workers, percent)
+        for api, shape in itertools.product(READERS_BY_API, LISTED):
+            rows[f"overload/reads/{api}/{shape}/workers-{workers}"] = (check_parallel_reads, api, shape, workers)
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),
         "watched-deletion/turns": (check_large_revision,),
         "watched-deletion/large": (check_watched_deletion, TABLES["keys/large"]),
         "watched-deletion/tiny": (check_watched_deletion, TABLES["keys/tiny"]),
+        "overload/commands": (check_commands_beside_server,),
+        "configured-limit": (check_configured_limit,),
+        "small-follower/update": (check_update_of_small_server,),
         "small-follower/apps": (check_apps_of_small_server,),
         "small-restart/cgroup": (check_small_restart, 96 * MIB, False),
         "small-restart/rlimit": (check_small_restart, SERVER, True),

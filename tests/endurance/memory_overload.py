@@ -1,0 +1,174 @@
+"""The cells of the matrix of memory in which large reads and restores meet a nearly full store."""
+
+import collections
+import contextlib
+import os
+import random
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+from harness.server import HTTP_PORT
+from harness.wait import require
+
+from .cluster import DEADLINE, wait_until
+from .memory_limit import AMPLE, KIB, MIB, SERVER
+from .memory_load import encode, random_text, require_reads
+from .memory_quota import ROWS, VALUES, compact, count_rows, start_three, try_restore
+from .memory_tables import Filler, etcd, is_out_of_space, key_range, keys, restart
+
+READERS = 16
+READS = 8
+# The chart's probes.
+READINESS = "/readyz?exclude=linearizable_read"
+STARTUP = "/readyz?startup"
+
+
+def start_with_workers(cluster, workers, size=SERVER):
+    server = cluster.limit(cluster.add_servers(1)[0], size)
+    server.env["TOKIO_WORKER_THREADS"] = str(workers)
+    return cluster.start_servers()[0]
+
+
+def read_by_gateway(server, prefix):
+    return server.call(*etcd("kv/range", **key_range(prefix))).status
+
+
+def read_by_consul(server, prefix):
+    # Equal queries would share one response.
+    return server.call("GET", f"/v1/kv/{prefix}/?recurse&separator={random.random()}").status
+
+
+def read_by_grpc(server, prefix):
+    command = ["etcdctl", "--endpoints", f"{server.ip}:{HTTP_PORT}", "--command-timeout", f"{DEADLINE}s"]
+    command += ["--write-out", "protobuf", "get", "--prefix", f"{prefix}/"]
+    result = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False)
+    return result.stderr.splitlines()[-1] if result.returncode else 200
+
+
+READERS_BY_API = {"gateway": read_by_gateway, "consul": read_by_consul, "grpc": read_by_grpc}
+# About as much as one response may have: in values, or in the overhead of tiny keys.
+LISTED = {"values": (VALUES, 20 * MIB), "tiny": (keys(ROWS, 0), 6 * MIB)}
+
+
+def check_parallel_reads(cluster, api, shape, workers):
+    """Some of the reads must finish, and small requests must not wait for them."""
+    server = start_with_workers(cluster, workers)
+    table, size = LISTED[shape]
+    Filler(server, table).grow_unrefused(size)
+    spare = server.status()["quota"] * 9 // 10 - server.status()["size"]
+    for number in 2 * list(range(spare // (500 * KIB))):
+        server.must(*etcd("kv/put", key=encode(f"other/{number}"), value=random_text(640 * KIB)))
+    with ThreadPoolExecutor(READERS) as pool:
+        reads = [pool.submit(READERS_BY_API[api], server, "k") for _ in range(READERS * READS)]
+        while not all(read.done() for read in reads):
+            server.must("GET", "/v1/kv/k/0/0")
+    results = collections.Counter(read.result() for read in reads)
+    cluster.remarks.append(str(dict(results)))
+    require(results[200], f"no read has finished: {results}")
+    wait_until("a single read succeeds", lambda: READERS_BY_API[api](server, "k") == 200)
+
+
+def save_full_store(server, size):
+    """Returns the backup's path, and the number of its keys."""
+    require(is_out_of_space(Filler(server, VALUES).grow(size)), "no write was refused")
+    backup = str(server.cluster.directory / "backup")
+    require(server.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
+    return backup, count_rows(server)[0]
+
+
+def grow_to(filler, percent, step):
+    """Fills this share of the quota."""
+    server = filler.agent
+    while server.status()["size"] < server.status()["quota"] * percent // 100:
+        filler.grow_unrefused(step)
+    del server.cluster.remarks[:-1]
+
+
+def check_undone_deletion(cluster, workers):
+    """Two thirds of a nearly full store are deleted, and the updates of the rest scatter its pages."""
+    size = 2 * SERVER
+    server = start_with_workers(cluster, workers, size)
+    filler = Filler(server, VALUES)
+    grow_to(filler, 95, 2 * MIB)
+    backup, expected = str(cluster.directory / "backup"), count_rows(server)[0]
+    require(server.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
+    filler.shrink(2 / 3)
+    kept = [number for number, _ in filler.created[len(filler.created) * 2 // 3 :]]
+    for _, response in filler.exchange(random.Random(1).choices(kept, k=3 * len(kept)), VALUES.create):
+        require(response.status == 200, f"an update was refused: {response}")
+    would_fit = try_restore(server, backup, "--dry-run")
+    require(try_restore(server, backup) == would_fit, "the dry run has another verdict")
+    cluster.remarks.append("restored" if would_fit else "refused")
+    require(would_fit or try_restore(server, backup, "--keys-only"), "the refusal's way does not work")
+    require(count_rows(server)[0] == expected, "keys are missing after the restore")
+    restart(server)
+
+
+def check_two_restores(cluster, workers, percent):
+    """Two restores and two dry runs of a full backup meet other data, with its history, and readers."""
+    server = start_with_workers(cluster, workers)
+    backup, _ = save_full_store(server, SERVER)
+    server.must(*etcd("kv/deleterange", **key_range("k")))
+    compact(server)
+    grow_to(Filler(server, keys(ROWS, 0)), percent, MIB // 4)
+    with ThreadPoolExecutor(4 + READERS) as pool:
+        restores = [pool.submit(server.cli, "snapshot", "restore", *it, backup) for it in 2 * [[], ["--dry-run"]]]
+        while not all(restore.done() for restore in restores):
+            list(pool.map(lambda _: read_by_gateway(server, "k"), range(READERS)))
+    cluster.remarks.append(f"exit codes {[restore.result().returncode for restore in restores]}")
+    restart(server)
+
+
+def check_commands_beside_server(cluster):
+    """The commands share the server's limit, as with `kubectl exec`, and use pipes."""
+    server = cluster.start_server()
+    backup, expected = save_full_store(server, SERVER)
+    address = ["--http-addr", f"{server.ip}:{HTTP_PORT}"]
+    for words in (["save", "-", *address], ["inspect", "-"], ["restore", "-", *address]):
+        with open(backup, "rb") as file:
+            command = [cluster.program, "snapshot", *words]
+            streams = {"stdin": file, "stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
+            process = subprocess.Popen(command, preexec_fn=server.set_limits, **streams)  # noqa: PLW1509 - as for agents
+            with contextlib.closing(process.stderr):
+                error = process.stderr.read()
+            _, status, usage = os.wait4(process.pid, 0)
+        require(status == 0, f"{words[0]}: {error}")
+        cluster.remarks.append(f"{words[0]} {usage.ru_maxrss // KIB} MiB")
+    require(count_rows(server)[0] == expected, "keys are missing after the restore")
+
+
+def check_configured_limit(cluster):
+    """The agent is told a limit that the system does not show."""
+    server = cluster.start_server(AMPLE, {"limits": {"memory": f"{SERVER // MIB}MiB"}})
+    Filler(server, keys(1, 640 * KIB)).fill()
+    require(cluster.peaks[server.name] < SERVER, "the server has exceeded its limit")
+    require_reads(server)
+
+
+def check_update_of_small_server(cluster):
+    """It serves through the others, until a rolling update in the order of Kubernetes reaches it last."""
+    large, other, small = start_three(cluster, [AMPLE, AMPLE, SERVER])
+    wait_until("the quota follows the majority", lambda: large.status()["quota"] > SERVER)
+    Filler(large, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
+    session = wait_until("it creates a session", lambda: small.must("PUT", "/v1/session/create", {"Node": "s1"}))
+    for number in range(2):
+        wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
+        large.must("PUT", "/v1/agent/service/register", {"Name": "web", "Port": number + 1})
+        wait_until("it forwards", lambda: small.must("PUT", "/v1/kv/marker", str(number)))
+        for mode in ("raw", "raw&stale"):
+            require(small.must("GET", f"/v1/kv/marker?{mode}").text == str(number), f"a read with {mode} is old")
+        require(small.must(*etcd("kv/range", key=encode("marker"))).json()["kvs"], "a range is stale")
+        require(small.must("GET", "/v1/catalog/service/web").json()[0]["ServicePort"] == number + 1, "a lookup is stale")
+        for verb in ("acquire", "release"):
+            require(small.must("PUT", f"/v1/kv/lock?{verb}={session.json()['ID']}").json(), f"cannot {verb} a lock")
+        require(len(small.must("GET", "/v1/kv/k/1?recurse").body) > SERVER // 4, "a large read is short")
+        # After a start, it has no data at all.
+        small.kill()
+        small.start()
+    wait_until("the others know its fault", lambda: "its memory is full" in large.diagnose())
+    for server in (large, other, small):
+        server.stop()
+        cluster.limit(server, 2 * AMPLE).start()
+        for probe in (STARTUP, READINESS):
+            wait_until(f"{server.name} passes {probe}", lambda: server.must("GET", probe))  # noqa: B023 - called at once
+    require(count_rows(small) == count_rows(large), "the small server has not caught up")
