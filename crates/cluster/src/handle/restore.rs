@@ -269,8 +269,15 @@ impl RestoreSession<'_> {
         }
         // What is no backup, or does not fit, is rejected before it enters the log.
         let (mut reader, piece) = (std::mem::take(&mut self.reader), bytes.clone());
-        let read = run_blocking(move || reader.push(&piece).map(|()| reader)).await;
-        self.reader = read.map_err(|error| CommandRejected::Restore(error.to_string()))??;
+        let state = self.cluster.snapshot();
+        let read = run_blocking(move || match reader.push(&piece) {
+            // The upload ends downloads of backups, which may have held an old state.
+            Err(BackupError::NoRoom) => {
+                reader.measure_again(&state, memory::budget().in_use()).map(|()| reader)
+            }
+            pushed => pushed.map(|()| reader),
+        });
+        self.reader = read.await.map_err(|error| CommandRejected::Restore(error.to_string()))??;
         if is_first && let Some(head) = self.reader.head() {
             self.options.check_revocations(&self.cluster.snapshot(), head.cluster)?;
         }

@@ -244,16 +244,14 @@ impl BackupReader {
     /// Returns a reader that also stops where the restore of the whole file into `target` would not fit.
     /// `in_use` is the memory that a server's data and clients really take.
     pub fn for_upload(target: &State, in_use: u64) -> BackupReader {
-        let limits = |bounds: Bounds| {
-            let usage = target.usage();
-            // This upload replaces an abandoned one.
-            let unaccounted = in_use.saturating_sub(usage.live() + usage.staged);
-            (bounds.staged(usage), bounds.restore_room(usage).saturating_sub(unaccounted))
-        };
-        BackupReader {
-            upload_limits: target.bounds().map(limits),
-            ..BackupReader::for_file(target, 0)
-        }
+        let upload_limits = upload_limits(target, in_use);
+        BackupReader { upload_limits, ..BackupReader::for_file(target, 0) }
+    }
+
+    /// After [`BackupError::NoRoom`], lets the reader continue if memory has been freed since its start.
+    pub fn measure_again(&mut self, target: &State, in_use: u64) -> Result<(), BackupError> {
+        self.upload_limits = upload_limits(target, in_use);
+        self.push(&[])
     }
 
     /// Makes the reader count the rows instead of keeping them.
@@ -276,7 +274,7 @@ impl BackupReader {
         BackupReader { decoder: Some(decoder), ..BackupReader::default() }
     }
 
-    /// Reads the next piece. After an error the reader can't be used any more.
+    /// Reads the next piece. After an error, only [`BackupReader::measure_again`] may be called.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), BackupError> {
         self.read += piece.len() as u64;
         let mut bytes = std::mem::take(&mut self.last);
@@ -365,6 +363,14 @@ impl BackupReader {
         }
         Ok((head, state, counts))
     }
+}
+
+/// Returns [`BackupReader::upload_limits`].
+fn upload_limits(target: &State, in_use: u64) -> Option<(u64, u64)> {
+    let (bounds, usage) = (target.bounds()?, target.usage());
+    // The staged pieces are those of this upload, or of an abandoned one that it replaces.
+    let unaccounted = in_use.saturating_sub(usage.live() + usage.staged);
+    Some((bounds.staged(usage), bounds.restore_room(usage).saturating_sub(unaccounted)))
 }
 
 /// Returns the position in `tail` at which the backup ends, if `tail` has the end of the file and
