@@ -116,6 +116,11 @@ def check_two_restores(cluster, workers, percent):
         while not all(restore.done() for restore in restores):
             list(pool.map(lambda _: read_by_gateway(server, "k"), range(READERS)))
     cluster.remarks.append(f"exit codes {[restore.result().returncode for restore in restores]}")
+    server.must(*etcd("kv/deleterange", **key_range("k")))
+    # After a restore that has left no key to delete, there would be no revision to compact.
+    server.wait_writable()
+    compact(server)
+    require(try_restore(server, backup), "the backup does not fit after a deletion and a compaction")
     restart(server)
 
 
