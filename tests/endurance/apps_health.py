@@ -26,6 +26,8 @@ UPSTREAM_PORT = 9001
 # Seconds: between a worker's calls, and after which it gives one up. No case lasts that long.
 PAUSE = 0.01
 PATIENCE = 120
+# The same for a worker that does give up.
+IMPATIENCE = 2
 # Seconds in which the upstream must find the sick instance, with a margin for a busy machine.
 DETECTION = 5
 # Seconds for which the calls are observed then.
@@ -47,7 +49,7 @@ class Call:
 class Scene:
     """A caller, and the instances of one service, each with its own host and agent."""
 
-    def __init__(self, cluster, protocol, count, has_fallback):
+    def __init__(self, cluster, protocol, count, has_fallback, has_zones=False):
         self.protocol = protocol
         self.calls = []
         self.site = site = Site(cluster, "edge")
@@ -62,6 +64,9 @@ class Scene:
             upstream["fallback"] = [{"service": "spare"}]
             self.callees[-1].config["services"][0]["name"] = "spare"
             self.callees[0].config["services"][0]["checks"][0]["timeout"] = "1s"
+        if has_zones:
+            for zone, edge in [(0, self.caller), *enumerate(self.callees)]:
+                edge.config["locality"] = {"region": "region", "zone": f"zone{zone}"}
         self.caller.config["upstreams"] = [upstream]
         start_all([*self.callees, self.caller])
         wait_until("the upstream has all instances", lambda: self.count_instances("ok", "fallback") == count)
@@ -90,7 +95,7 @@ class Scene:
             threading.Thread(target=self.work, daemon=True).start()
         wait_until("the first calls are answered", lambda: len(self.calls) > WARM_UP_CALLS)
 
-    def work(self):
+    def work(self, patience=PATIENCE):
         self.site.network.hosts[self.caller].enter()
         client = None
         while True:
@@ -98,7 +103,7 @@ class Scene:
             self.calls.append(call)
             try:
                 address = (self.caller.ip, UPSTREAM_PORT)
-                client = client or apps_protocols.CLIENTS[self.protocol](address, PATIENCE)
+                client = client or apps_protocols.CLIENTS[self.protocol](address, patience)
                 call.instance = client.call()
             except Exception as error:  # noqa: BLE001 - a worker that ends would hide all later calls
                 client, call.error = None, f"{type(error).__name__}: {error}"
@@ -246,15 +251,29 @@ CASES = {
 
 
 def cells():
+    plays = {name: partial(play, *case) for name, case in CASES.items()} | {"alone-in-zone": play_alone_in_zone}
     return {
-        f"apps/health/{name}/{protocol}": partial(play, protocol, *case)
-        for name, case in CASES.items()
+        f"apps/health/{name}/{protocol}": partial(function, protocol)
+        for name, function in plays.items()
         for protocol in apps_protocols.CLIENTS
     }
 
 
-def play(protocol, count, happen):
+def play(count, happen, protocol):
     with Cluster() as cluster:
         scene = Scene(cluster, protocol, count, has_fallback=happen is use_fallback)
         scene.start_workers()
         happen(scene)
+
+
+def play_alone_in_zone(protocol):
+    """The only instance in the zone of a caller with one worker hangs before its first call."""
+    with Cluster() as cluster:
+        scene = Scene(cluster, protocol, 3, has_fallback=False, has_zones=True)
+        with deadlocked(scene):
+            threading.Thread(target=scene.work, args=[IMPATIENCE], daemon=True).start()
+            wait_until("the other zones answer", lambda: len(scene.calls) > WARM_UP_CALLS)
+            failed = [call for call in scene.calls if call.error]
+            # Three show the silence, and a slow machine may see a trial.
+            require(len(failed) <= 4, f"{len(failed)} calls have failed")
+        wait_until("the calls return to their zone", lambda: {it.instance for it in scene.calls[-20:-1]} == {"callee0"})

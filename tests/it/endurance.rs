@@ -86,6 +86,7 @@ fn apps_keep_working_whatever_happens_to_the_cluster() {
 fn only_an_instance_that_is_silent_alone_loses_its_traffic() {
     run_sample("apps/health/deadlocked");
     run_sample("apps/health/all-slow/http");
+    run_sample("apps/health/alone-in-zone");
 }
 
 #[test]

@@ -244,6 +244,25 @@ fn an_outdated_record_revives_nothing_that_another_import_has_brought() {
 
 #[test]
 #[ignore = "needs Consul"]
+fn a_follower_with_an_outdated_record_revives_nothing_and_still_revokes() {
+    let setup = Setup::new();
+    let _consul = setup.start_consul();
+    let Setup { consul, remora, .. } = &setup;
+    let token = path_of(&put(consul, "/v1/acl/token", json!({})));
+    setup.follow(TOKEN).stop().unwrap();
+    let policy = format!("/v1/acl/policy/{}", setup.create_policy("later", &reads("a")));
+    import(&setup, &["--force", "--with-access", "--state", "elsewhere"]).unwrap();
+    assert_eq!(remora.delete(&policy).unwrap().status, 200);
+
+    let follower = setup.import(TOKEN, &["--follow"]);
+    follower.wait_for("policy later");
+    assert_eq!(consul.delete(&token).unwrap().status, 200);
+    wait_until("the token is revoked", || remora.get(&token).unwrap().status != 200);
+    assert_ne!(remora.get(&policy).unwrap().status, 200);
+}
+
+#[test]
+#[ignore = "needs Consul"]
 fn a_query_gets_consuls_token_again_only_if_consul_alone_changes_it() {
     let setup = Setup::new();
     let _consul = setup.start_consul();
