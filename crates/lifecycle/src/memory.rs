@@ -197,11 +197,6 @@ impl Totals {
         Arc::new(Totals { limit, state, staged, traffic, resident })
     }
 
-    /// Returns what the data leaves of a share.
-    fn beside_data(&self, share: shares::Share) -> usize {
-        share.of(self.limit).saturating_sub(self.state.load(Relaxed) + self.staged.load(Relaxed))
-    }
-
     fn pressure(&self) -> Pressure {
         Pressure::of(self.resident.load(Relaxed), self.limit)
     }
@@ -210,7 +205,8 @@ impl Totals {
         if self.pressure() >= Pressure::Full {
             return 0;
         }
-        let left = self.beside_data(shares::SAFE_STATE);
+        let data = self.state.load(Relaxed) + self.staged.load(Relaxed);
+        let left = shares::SAFE_STATE.of(self.limit).saturating_sub(data);
         left.clamp(shares::MIN_TRAFFIC.of(self.limit), shares::MAX_TRAFFIC.of(self.limit))
     }
 }
@@ -281,22 +277,29 @@ impl MemoryBudget {
         (shares::PRESSURE_FULL.of(self.limit()).saturating_sub(data) / 3).clamp(pool.min, pool.max)
     }
 
-    /// During a restore, returns what that leaves for building large responses.
-    pub fn spare_during_restore(&self) -> Option<usize> {
-        (self.totals.staged.load(Relaxed) > 0)
-            .then(|| self.totals.beside_data(shares::PRESSURE_FULL) / 3)
+    /// Returns whether this much more fits beside all that is resident, and the data of a restore in
+    /// progress. The pools only keep kinds of use from starving each other: this is the one account that
+    /// covers them all, and also the state, its copies, the caches and fragmentation.
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        self.stays_below(shares::PRESSURE_FULL, bytes + self.totals.staged.load(Relaxed))
+    }
+
+    /// Like [`MemoryBudget::has_room_for`], for the data of that restore itself. It may also take the
+    /// memory in which all else is refused.
+    pub fn has_room_to_restore(&self, bytes: u64) -> bool {
+        self.stays_below(shares::PRESSURE_CRITICAL, bytes as usize)
+    }
+
+    fn stays_below(&self, share: shares::Share, bytes: usize) -> bool {
+        let fits = |resident: usize| resident + bytes < share.of(self.limit());
+        self.sample();
+        fits(self.resident()) || fits(0) && fits(self.sample_exactly())
     }
 
     /// Returns what is resident beyond an idle program. The state's own estimate of that would miss the
     /// clients, and the pages of history that was freed.
     pub fn in_use(&self) -> u64 {
         self.sample_exactly().saturating_sub(shares::IDLE_PROGRAM) as u64
-    }
-
-    /// Returns whether this much more fits at the moment, if only just.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
-        let needed = self.sample_exactly() as u64 + bytes;
-        needed < shares::PRESSURE_CRITICAL.of(self.limit()) as u64
     }
 
     /// Returns whether an edge may connect to this agent, which has `open` connections from peers.
@@ -468,19 +471,23 @@ mod tests {
     }
 
     #[test]
-    fn responses_shrink_only_beside_much_data_or_a_restore() {
+    fn responses_shrink_only_beside_much_data() {
         let budget = MemoryBudget::new(LIMIT);
-        for (state, staged, expected) in [
-            (0, 0, (32, None)),
-            (128, 0, (32, None)),
-            (164, 0, (20, None)),
-            (100, 4, (32, Some(40))),
-            (140, 84, (32, Some(0))),
-        ] {
+        for (state, staged, expected) in [(0, 0, 32), (128, 0, 32), (164, 0, 20), (140, 84, 32)] {
             budget.record_state(state << 20, staged << 20);
-            let spare = budget.spare_during_restore().map(|bytes| bytes >> 20);
-            assert_eq!((budget.max_response() >> 20, spare), expected, "{state} {staged}");
+            assert_eq!(budget.max_response() >> 20, expected, "{state} {staged}");
         }
+    }
+
+    #[test]
+    fn a_restore_keeps_the_room_for_its_data() {
+        const LIMIT: usize = 64 << 30;
+        let budget = MemoryBudget::new(LIMIT);
+        assert!(budget.has_room_for(LIMIT / 2));
+        budget.record_state(LIMIT as u64 / 2, LIMIT as u64 / 2);
+        assert!(!budget.has_room_for(LIMIT / 2) && budget.has_room_for(LIMIT / 4));
+        assert!(budget.has_room_to_restore(LIMIT as u64 / 8 * 7));
+        assert!(!budget.has_room_to_restore(LIMIT as u64 / 16 * 15));
     }
 
     #[test]

@@ -7,10 +7,9 @@ use axum::body::Body;
 use futures::StreamExt as _;
 use http::StatusCode;
 
-use remora_cluster::{Cluster, Consistency, RestoreOptions, TrailerStripper, unpack_upload};
+use remora_cluster::{Consistency, RestoreOptions, TrailerStripper, unpack_upload};
 use remora_http::pieces;
-use remora_lifecycle::memory::{self, Pressure};
-use remora_lifecycle::run_blocking;
+use remora_lifecycle::{memory, run_blocking};
 use remora_model::limits;
 use remora_state::{AccessAfterRestore, BackupReader, Safeguards, State};
 
@@ -56,8 +55,8 @@ impl Transition {
             Some(_) => parts.cluster.restore_reader(),
             None => BackupReader::for_file(&parts.cluster.snapshot(), 0),
         };
-        let (backup, options) =
-            (read_backup(body, reader, &parts.cluster).await?, options.unwrap_or(KEYS_ALONE));
+        let backup = read_backup(body, reader).await?;
+        let options = options.unwrap_or(KEYS_ALONE);
         let before = parts.cluster.read(Consistency::Linearizable).await?;
         let access = options.access(&before);
         let safeguards =
@@ -75,7 +74,7 @@ fn invalid(error: impl ToString) -> ApiError {
 
 /// Decodes a file in any form that a restore accepts. The file is not kept, and rows that the cluster
 /// has too are shared with it, so a recent backup needs little memory.
-async fn read_backup(body: Body, mut reader: BackupReader, cluster: &Cluster) -> Result<State> {
+async fn read_backup(body: Body, mut reader: BackupReader) -> Result<State> {
     let mut file = pin!(unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT)));
     let (mut stripper, mut gathered) = (TrailerStripper::default(), Vec::new());
     while let Some(piece) = file.next().await {
@@ -83,7 +82,7 @@ async fn read_backup(body: Body, mut reader: BackupReader, cluster: &Cluster) ->
         if gathered.len() < BATCH {
             continue;
         }
-        reader = match decode(reader, std::mem::take(&mut gathered), cluster).await {
+        reader = match decode(reader, std::mem::take(&mut gathered)).await {
             Ok(reader) => reader,
             Err(error) => {
                 // A client that is still sending would lose the response.
@@ -93,20 +92,14 @@ async fn read_backup(body: Body, mut reader: BackupReader, cluster: &Cluster) ->
         };
     }
     gathered.extend(stripper.finish().map_err(invalid)?);
-    Ok(decode(reader, gathered, cluster).await?.finish().map_err(invalid)?.1)
+    Ok(decode(reader, gathered).await?.finish().map_err(invalid)?.1)
 }
 
 /// Fails once the memory is needed elsewhere, by clients or by a restore that has begun meanwhile.
-async fn decode(
-    mut reader: BackupReader,
-    bytes: Vec<u8>,
-    cluster: &Cluster,
-) -> Result<BackupReader> {
+async fn decode(mut reader: BackupReader, bytes: Vec<u8>) -> Result<BackupReader> {
     let decoded = run_blocking(move || reader.push(&bytes).map(|()| reader)).await;
     let reader = decoded.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(invalid)?;
-    let budget = memory::budget();
-    let staged = cluster.snapshot().usage().staged;
-    if budget.sample() >= Pressure::Full || staged > 0 && !budget.has_room_for(staged) {
+    if !memory::budget().has_room_for(0) {
         let why = "this server has too little memory to hold the backup beside its data";
         return Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()));
     }

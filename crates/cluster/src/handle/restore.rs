@@ -217,7 +217,7 @@ impl RestoreSession<'_> {
         // Clients may have taken memory during the upload. A smaller server says nothing about the others.
         let budget = memory::budget();
         let is_smaller = self.cluster.snapshot().is_below_majority(budget.server().two_states());
-        if !is_smaller && !budget.has_room_for(self.reader.footprint()) {
+        if !is_smaller && !budget.has_room_to_restore(self.reader.footprint()) {
             return Err(BackupError::NoRoom.into());
         }
         let id = self.upload.id;

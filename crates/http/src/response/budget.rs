@@ -107,18 +107,16 @@ impl ResponseBudget {
     }
 
     /// Takes memory for a response that is about to be built, and evicts the frames of slow clients for
-    /// it. Any size fits while the budget holds nothing else.
+    /// it. Any size that the agent has room for fits while the budget holds nothing else.
     pub(super) fn reserve_to_build(&self, len: usize) -> Option<memory::Reservation> {
-        if memory::budget().spare_during_restore().is_some_and(|it| self.pool.used() + len > it) {
-            return None;
-        }
         let fits = || self.pool.used() == 0 || len <= self.spare();
         let mut table = self.table.lock();
         let evicted = table.evict_until(WhenFull::Refuse, |_| fits());
         let reservation = fits().then(|| self.pool.reserve(len));
         drop(table);
         close(evicted);
-        reservation
+        // Other responses in the making are not resident yet.
+        reservation.filter(|_| memory::budget().has_room_for(self.pool.used()))
     }
 
     /// Returns about the largest size for which [`ResponseBudget::reserve_to_build`] succeeds.

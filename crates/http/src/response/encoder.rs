@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 
 use remora_lifecycle::block_in_place;
-use remora_lifecycle::memory::{Class, Reservation};
+use remora_lifecycle::memory::{self, Class, Reservation};
 use remora_model::limits;
 
 use super::{LARGE, MEDIUM, REFUSAL, budget_of, max_response_size};
@@ -123,9 +123,10 @@ impl BodyWriter {
     #[cold]
     fn extend(&mut self) -> bool {
         if let Some(max) = self.extension.take()
-            && let Some(memory) = Class::LargeResponses.pool().try_reserve(2 * max)
+            && let Some(reservation) = Class::LargeResponses.pool().try_reserve(2 * max)
+            && memory::budget().has_room_for(Class::LargeResponses.pool().used())
         {
-            (self.max, self.limit, self._memory) = (max, max, Some(memory));
+            (self.max, self.limit, self._memory) = (max, max, Some(reservation));
         }
         self.len <= self.max
     }
