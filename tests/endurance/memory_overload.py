@@ -6,6 +6,7 @@ import os
 import random
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from harness.server import HTTP_PORT
 from harness.wait import require
@@ -13,7 +14,7 @@ from harness.wait import require
 from .cluster import DEADLINE, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER
 from .memory_load import encode, random_text, require_reads
-from .memory_quota import ROWS, VALUES, compact, count_rows, start_three, try_restore
+from .memory_quota import ROWS, VALUES, count_rows, start_three, try_restore
 from .memory_tables import Filler, etcd, is_out_of_space, key_range, keys, restart
 
 READERS = 16
@@ -104,23 +105,27 @@ def check_undone_deletion(cluster, workers):
     restart(server)
 
 
+def delete_and_compact(server):
+    server.must(*etcd("kv/deleterange", **key_range("k")))
+    # The server may have compacted up to the deletion by itself.
+    response = server.call(*etcd("kv/compaction", revision=server.status()["revision"]))
+    require(response.status == 200 or "has been compacted" in response.text, f"cannot compact: {response}")
+
+
 def check_two_restores(cluster, workers, percent):
     """Two restores and two dry runs of a full backup meet other data, with its history, and readers."""
     server = start_with_workers(cluster, workers)
     backup, _ = save_full_store(server, SERVER)
-    server.must(*etcd("kv/deleterange", **key_range("k")))
-    compact(server)
+    delete_and_compact(server)
     grow_to(Filler(server, keys(ROWS, 0)), percent, MIB // 4)
     with ThreadPoolExecutor(4 + READERS) as pool:
         restores = [pool.submit(server.cli, "snapshot", "restore", *it, backup) for it in 2 * [[], ["--dry-run"]]]
         while not all(restore.done() for restore in restores):
             list(pool.map(lambda _: read_by_gateway(server, "k"), range(READERS)))
     cluster.remarks.append(f"exit codes {[restore.result().returncode for restore in restores]}")
-    server.must(*etcd("kv/deleterange", **key_range("k")))
-    # After a restore that has left no key to delete, there would be no revision to compact.
-    server.wait_writable()
-    compact(server)
-    require(try_restore(server, backup), "the backup does not fit after a deletion and a compaction")
+    delete_and_compact(server)
+    # The memory returns some seconds later.
+    wait_until("the backup fits after a deletion", lambda: try_restore(server, backup))
     restart(server)
 
 
@@ -159,7 +164,7 @@ def check_update_of_small_server(cluster):
     for number in range(2):
         wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
         large.must("PUT", "/v1/agent/service/register", {"Name": "web", "Port": number + 1})
-        wait_until("it forwards", lambda: small.must("PUT", "/v1/kv/marker", str(number)))
+        wait_until("it forwards", partial(small.must, "PUT", "/v1/kv/marker", str(number)))
         for mode in ("raw", "raw&stale"):
             require(small.must("GET", f"/v1/kv/marker?{mode}").text == str(number), f"a read with {mode} is old")
         require(small.must(*etcd("kv/range", key=encode("marker"))).json()["kvs"], "a range is stale")
@@ -175,5 +180,5 @@ def check_update_of_small_server(cluster):
         server.stop()
         cluster.limit(server, 2 * AMPLE).start()
         for probe in (STARTUP, READINESS):
-            wait_until(f"{server.name} passes {probe}", lambda: server.must("GET", probe))  # noqa: B023 - called at once
+            wait_until(f"{server.name} passes {probe}", partial(server.must, "GET", probe))
     require(count_rows(small) == count_rows(large), "the small server has not caught up")

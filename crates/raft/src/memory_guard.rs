@@ -18,14 +18,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use remora_lifecycle::memory::{self, Pressure, ServerMemory};
-use remora_state::{Command, Decoder, SnapshotScope, State};
+use remora_state::{Command, Decoder, KEY_DELETION, SnapshotScope, State};
 
 use crate::network::messages::SnapshotId;
 
 /// How long a snapshot that did not fit is not received again. Clients may have held the memory.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
-/// The memory to delete one key: its tombstone, its history and the tables' copied nodes.
-const ROW_COST: u64 = 700;
 
 #[derive(Debug)]
 pub(crate) struct MemoryGuard {
@@ -137,5 +135,5 @@ impl MemoryGuard {
 
 /// Returns the memory that the state takes while all of its keys are being deleted.
 fn deletion_peak(state: &State) -> u64 {
-    state.usage().total() + state.key_count() as u64 * ROW_COST
+    state.usage().total() + state.key_count() as u64 * KEY_DELETION
 }

@@ -20,6 +20,8 @@ pub(crate) const VERSION: u64 = 192;
 const LEASE: u64 = 896;
 const SESSION: u64 = 1024;
 const TOMBSTONE: u64 = 224;
+/// The memory to delete one key: its tombstone, its history and the tables' copied nodes.
+pub const KEY_DELETION: u64 = 700;
 
 const NODE: usize = 768;
 const SERVICE: usize = 512;

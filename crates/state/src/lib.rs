@@ -115,7 +115,7 @@ pub use command::{
     ReplacementSource, Safeguards, SlotCommand, TokenPut, Trust,
 };
 pub use datacenter::{DEFAULT_DATACENTER, OwnDatacenter};
-pub use footprint::{RESERVED_OUTPUT, Usage, reserved_output};
+pub use footprint::{KEY_DELETION, RESERVED_OUTPUT, Usage, reserved_output};
 pub use held_keys::{HeldKeys, KeyGrant, NotHeld};
 pub use history_query::{EventsPage, EventsQuery, HistoryPage, HistoryQuery};
 pub use import::etcd_data::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, InvalidEtcdData};

@@ -9,9 +9,10 @@ use http::StatusCode;
 
 use remora_cluster::{Consistency, RestoreOptions, TrailerStripper, unpack_upload};
 use remora_http::pieces;
-use remora_lifecycle::{memory, run_blocking};
+use remora_lifecycle::memory::{self, Class};
+use remora_lifecycle::run_blocking;
 use remora_model::limits;
-use remora_state::{AccessAfterRestore, BackupReader, Safeguards, State};
+use remora_state::{AccessAfterRestore, BackupReader, KEY_DELETION, Safeguards, State};
 
 use crate::AdminParts;
 use crate::cluster::{ApiError, Result};
@@ -61,7 +62,13 @@ impl Transition {
         let access = options.access(&before);
         let safeguards =
             Safeguards { allow_open: options.allow_open, ..parts.cluster.safeguards() };
+        // The transition changes every key of a copy of the state. Large reads yield to that.
+        let pool = Class::LargeResponses.pool();
+        let changes = before.key_count().max(backup.key_count());
+        let reservation = pool.reserve(changes * KEY_DELETION as usize);
+        check_room(pool.used())?;
         let result = run_blocking(move || {
+            let _reservation = reservation;
             Transition::new(before, backup, &safeguards, access).and_then(work)
         });
         result.await.map_err(|error| ApiError::Failed(error.to_string()))?
@@ -99,9 +106,14 @@ async fn read_backup(body: Body, mut reader: BackupReader) -> Result<State> {
 async fn decode(mut reader: BackupReader, bytes: Vec<u8>) -> Result<BackupReader> {
     let decoded = run_blocking(move || reader.push(&bytes).map(|()| reader)).await;
     let reader = decoded.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(invalid)?;
-    if !memory::budget().has_room_for(0) {
-        let why = "this server has too little memory to hold the backup beside its data";
-        return Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()));
-    }
+    check_room(0)?;
     Ok(reader)
+}
+
+fn check_room(bytes: usize) -> Result<()> {
+    if memory::budget().has_room_for(bytes) {
+        return Ok(());
+    }
+    let why = "this server has too little memory to hold the backup beside its data";
+    Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()))
 }

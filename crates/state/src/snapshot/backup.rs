@@ -14,7 +14,7 @@ use super::format::{Decoder, SnapshotError};
 use super::sections::Counted;
 use crate::State;
 use crate::capacity::{Bounds, MajorityCapacity};
-use crate::footprint::Usage;
+use crate::footprint::{KEY_DELETION, Usage};
 use crate::rows::Staging;
 use crate::scope::SnapshotScope;
 
@@ -184,8 +184,30 @@ pub struct BackupReader {
     read: u64,
     /// Reads the body, once the head is complete. Without one, everything is read.
     decoder: Option<Decoder>,
-    /// The length of the largest file, and the memory for the file and its data together.
-    upload_limits: Option<(u64, u64)>,
+    upload_limits: Option<UploadLimits>,
+}
+
+/// What the restore of a whole file may take.
+#[derive(Clone, Copy)]
+struct UploadLimits {
+    max_len: u64,
+    /// The memory for the file and its data together.
+    room: u64,
+    /// The number of keys that it replaces.
+    old_keys: u64,
+}
+
+impl UploadLimits {
+    fn of(target: &State, in_use: u64) -> Option<UploadLimits> {
+        let (bounds, usage) = (target.bounds()?, target.usage());
+        // The staged pieces are those of this upload, or of an abandoned one that it replaces.
+        let unaccounted = in_use.saturating_sub(usage.live() + usage.staged);
+        Some(UploadLimits {
+            max_len: bounds.staged(usage),
+            room: bounds.restore_room(usage).saturating_sub(unaccounted),
+            old_keys: target.keys.len() as u64,
+        })
+    }
 }
 
 /// Receives the decompressed bytes.
@@ -244,13 +266,13 @@ impl BackupReader {
     /// Returns a reader that also stops where the restore of the whole file into `target` would not fit.
     /// `in_use` is the memory that a server's data and clients really take.
     pub fn for_upload(target: &State, in_use: u64) -> BackupReader {
-        let upload_limits = upload_limits(target, in_use);
+        let upload_limits = UploadLimits::of(target, in_use);
         BackupReader { upload_limits, ..BackupReader::for_file(target, 0) }
     }
 
     /// After [`BackupError::NoRoom`], lets the reader continue if memory has been freed since its start.
     pub fn measure_again(&mut self, target: &State, in_use: u64) -> Result<(), BackupError> {
-        self.upload_limits = upload_limits(target, in_use);
+        self.upload_limits = UploadLimits::of(target, in_use);
         self.push(&[])
     }
 
@@ -283,15 +305,20 @@ impl BackupReader {
         self.last = last.to_vec();
         self.sum.update(now);
         self.unpack(now)?;
-        let (Some((max_len, room)), Some((_, unpacker))) = (self.upload_limits, &mut self.body)
-        else {
+        let (Some(limits), Some((head, unpacker))) = (self.upload_limits, &mut self.body) else {
             return Ok(());
         };
         unpacker.flush().map_err(|_| unpacker.get_ref().error(self.read))?;
-        if self.read + self.footprint() > room {
+        // The footprint allows for one change for each of the backup's keys.
+        let deletions = limits.old_keys.saturating_sub(head.keys) * KEY_DELETION;
+        if self.read + self.footprint() + deletions > limits.room {
             return Err(BackupError::NoRoom);
         }
-        if self.read > max_len { Err(BackupError::OverCapacity(max_len)) } else { Ok(()) }
+        if self.read > limits.max_len {
+            Err(BackupError::OverCapacity(limits.max_len))
+        } else {
+            Ok(())
+        }
     }
 
     fn unpack(&mut self, piece: &[u8]) -> Result<(), BackupError> {
@@ -363,14 +390,6 @@ impl BackupReader {
         }
         Ok((head, state, counts))
     }
-}
-
-/// Returns [`BackupReader::upload_limits`].
-fn upload_limits(target: &State, in_use: u64) -> Option<(u64, u64)> {
-    let (bounds, usage) = (target.bounds()?, target.usage());
-    // The staged pieces are those of this upload, or of an abandoned one that it replaces.
-    let unaccounted = in_use.saturating_sub(usage.live() + usage.staged);
-    Some((bounds.staged(usage), bounds.restore_room(usage).saturating_sub(unaccounted)))
 }
 
 /// Returns the position in `tail` at which the backup ends, if `tail` has the end of the file and
