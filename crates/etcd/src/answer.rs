@@ -9,7 +9,8 @@ use remora_http::reserve_response;
 use remora_lifecycle::memory::Reservation;
 
 use super::error::Result;
-use super::{framing, gateway_response};
+use super::framing;
+use super::gateway_response;
 
 /// What a handler returns.
 pub(super) struct Answer<A> {
