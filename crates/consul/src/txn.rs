@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use remora_access::Denied;
 use remora_cluster::{AuditOps, Consistency};
-use remora_http::AuditEntry;
+use remora_http::{AuditEntry, reserve_response};
 use remora_state::{
     Command, CommandRejected, ConsulTxnOp, ConsulTxnRow, OpError, OpFailure, Outcome, State,
 };
@@ -46,7 +46,9 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         let done = dry_run(&call, &state, &wanted)?;
         return Ok(respond(&call, &state, done, None));
     };
-    let done = match call.propose(Command::ConsulTxn(ops)).await? {
+    let command = Command::ConsulTxn(ops);
+    let _memory = reserve_response(call.frontend.cluster.snapshot().estimate_response(&command))?;
+    let done = match call.propose(command).await? {
         Outcome::Sequence(done) => done.map_err(|failures| op_errors(&wanted, failures)),
         other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),
     };

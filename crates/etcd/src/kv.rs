@@ -10,7 +10,10 @@ use remora_etcd_proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use remora_http::{NoMemory, max_response_size, reserve_rows, spare_response_size};
+use remora_http::{
+    NoMemory, max_response_size, reserve_response, reserve_rows, spare_response_size,
+};
+use remora_lifecycle::memory::Reservation;
 use remora_model::{Revision, limits};
 use remora_state::{
     Command, CommandRejected, Outcome, RangeError, RangeQuery, RangeResult, SortBy, State, Txn,
@@ -210,6 +213,11 @@ pub(super) async fn write(
     }
 }
 
+/// Takes the memory for the response to a command, while that can still be refused.
+fn reserve_for(ctx: &CallContext, command: &Command) -> Result<Option<Reservation>> {
+    Ok(reserve_response(ctx.frontend.cluster.snapshot().estimate_response(command))?)
+}
+
 pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse> {
     let put = put_of(&request)?;
     ctx.audit(|entry| entry.add_key(&put.key));
@@ -227,7 +235,7 @@ pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResp
 pub(super) async fn delete_range(
     ctx: CallContext,
     request: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse> {
+) -> Result<Answer<DeleteRangeResponse>> {
     let deletion = deletion_of(&request)?;
     // The response of a transaction is bounded. If the deleted rows exceed the limit, none is
     // deleted.
@@ -236,6 +244,7 @@ pub(super) async fn delete_range(
     } else {
         Command::DeleteRange(deletion)
     };
+    let memory = reserve_for(&ctx, &command)?;
     let (outcome, header) = write(&ctx, command).await?;
     let (deleted, prev) = match outcome {
         Outcome::Deleted { count, prev, .. } => (count, prev),
@@ -246,11 +255,12 @@ pub(super) async fn delete_range(
         other => return Err(unexpected(&other)),
     };
     ctx.frontend.counts.deletes.inc();
-    Ok(DeleteRangeResponse {
+    let message = DeleteRangeResponse {
         header: Some(header),
         deleted: count(deleted),
         prev_kvs: key_values(&prev, false),
-    })
+    };
+    Ok(Answer { message, is_read: false, _memory: memory })
 }
 
 /// Executes a transaction. One that writes nothing is read like a range: it may be stale only if
@@ -260,6 +270,7 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<Answer<
     let asked = txn::checked(&request, ctx.frontend.config.txn_ops)?;
     ctx.audit(|entry| entry.add_etcd_txn(&asked));
     let is_read = asked.is_read_only();
+    let mut memory = None;
     let (done, header) = if is_read {
         let (serializable, latest) = (txn::is_serializable(&request), txn::latest(&request));
         let state = read(&ctx, serializable, latest).await?;
@@ -273,14 +284,16 @@ pub(super) async fn txn(ctx: CallContext, request: TxnRequest) -> Result<Answer<
         let revision = done.revision().unwrap_or(0).max(state.revision());
         (done, header_at(&ctx.frontend, &state, revision))
     } else {
-        match write(&ctx, Command::EtcdTxn(asked)).await? {
+        let command = Command::EtcdTxn(asked);
+        memory = reserve_for(&ctx, &command)?;
+        match write(&ctx, command).await? {
             (Outcome::Txn { done, .. }, header) => (done, header),
             (other, _) => return Err(unexpected(&other)),
         }
     };
     let answer = txn::answered(&request, done, header);
     ctx.frontend.counts.txn(&answer);
-    Ok(Answer { is_read, ..answer.into() })
+    Ok(Answer { message: answer, is_read, _memory: memory })
 }
 
 /// Has a server execute a read-only transaction. Its result may be newer than the caller's

@@ -37,7 +37,7 @@ pub(super) fn start(ctx: CallContext, call: Call, body: Encoded<'_>) -> Result<R
     match call {
         Call::Range => handle_answer(ctx, body, kv::range),
         Call::Put => handle(ctx, body, kv::put),
-        Call::DeleteRange => handle(ctx, body, kv::delete_range),
+        Call::DeleteRange => handle_answer(ctx, body, kv::delete_range),
         Call::Txn => handle_answer(ctx, body, kv::txn),
         Call::Compact => handle(ctx, body, kv::compact),
         Call::LeaseGrant => handle(ctx, body, lease::grant),

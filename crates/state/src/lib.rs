@@ -12,7 +12,7 @@
 //! | `alarms`, `autopilot`, `claims`, `fields`, `import_record`, `import_summary`, `rotation`, `rows`, `scope` | rows |
 //! | `State`, `capacity`, `catalog`, `change`, `footprint`, `held_keys`, `links`, `mvcc`, `prepared_query` | the tables, with their lookups and sizes |
 //! | `command`, `names`, `scan_budget`, `service_limit`, `space_effect`, `txn_consul`, `txn_etcd` | requests and their outcomes |
-//! | `datacenter`, `history_query`, `key_diff`, `mirror`, `size_limits` | further queries |
+//! | `datacenter`, `history_query`, `key_diff`, `mirror`, `response_size`, `size_limits` | further queries |
 //! | `authorize`, `authorize_catalog`, `unprivileged` | what a caller may do |
 //! | `snapshot` | snapshots and backups |
 //! | `view` | what an agent replicates if it does not hold everything |
@@ -51,6 +51,7 @@ mod mvcc;
 pub mod names;
 mod prepared_query;
 mod replacement;
+mod response_size;
 pub mod rotation;
 mod rows;
 mod scan_budget;

@@ -11,9 +11,11 @@ use h2::client::{ResponseFuture, SendRequest};
 use http::Request;
 use prost::Message as _;
 use tokio::runtime::Runtime;
+use tokio::task::block_in_place;
 use tokio::time::timeout;
 
 use remora_etcd_proto::WatchResponse;
+use remora_testkit::exchange::TIMEOUT;
 use remora_testkit::{Agent, AgentSpec, Cluster, eventually};
 
 use super::{capped, get, http2, outcome, text};
@@ -88,8 +90,16 @@ fn unread_grpc_responses_end_with_an_error_and_their_connection_goes_on() {
                 None => stalled.push(response.into_body()),
             }
         }
-        // This transaction has written, so its response is never refused.
-        let (len, status) = drain(call(&agent, &client, "Txn", &txn).await).await.unwrap();
+        // A transaction is refused only before it writes, and only until those clients count as slow.
+        let accepted = timeout(TIMEOUT, async {
+            loop {
+                let response = send(&agent, &client, "KV/Txn", &txn).await.await.unwrap();
+                let Some(status) = response.headers().get("grpc-status") else { break response };
+                assert_eq!(status, "8");
+                assert_eq!(block_in_place(|| get(&agent, "/v1/kv/k").0), 404);
+            }
+        });
+        let (len, status) = drain(accepted.await.unwrap().into_body()).await.unwrap();
         assert!(len > KEYS * limits::KV_VALUE && status == "0", "{len} {status}");
         let mut complete = 0;
         for body in stalled {

@@ -76,7 +76,7 @@ impl RangeQuery {
         (self.limit > 0 && self.is_ascending() && !self.has_filter()).then(|| self.max_rows())
     }
 
-    fn max_rows(&self) -> usize {
+    pub(crate) fn max_rows(&self) -> usize {
         usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
     }
 
