@@ -40,8 +40,9 @@ async fn save(call: ConsulRequest<'_>) -> HttpResult {
     let options = call.options()?;
     let view = blocking::read_now(call.frontend, Class::Keys, &options, State::index).await?;
     let consistency = match options.mode {
-        Mode::Stale => Consistency::Local,
-        Mode::Default | Mode::Consistent => Consistency::Linearizable,
+        // The state of a server that has stopped applying may be of any age.
+        Mode::Stale if !call.frontend.cluster.has_deputy() => Consistency::Local,
+        Mode::Stale | Mode::Default | Mode::Consistent => Consistency::Linearizable,
     };
     let (term, index) = (view.state.applied().term, view.state.index());
     // The backup may have to wait for another one.

@@ -33,6 +33,11 @@ pub(super) struct EtcdContext {
 }
 
 impl EtcdContext {
+    /// Returns once streams and waiters have to end, because this agent stops, or stops applying the log.
+    pub(crate) async fn until_stopped(&self) {
+        self.context.shutdown.or(self.cluster.until_deputy()).await;
+    }
+
     pub fn new(
         config: Config,
         cluster: Cluster,

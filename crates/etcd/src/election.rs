@@ -126,7 +126,7 @@ pub(super) fn observe(
             drop(state);
             tokio::select! {
                 () = watch.changed() => {}
-                () = ctx.frontend.context.shutdown.begun() => {
+                () = ctx.frontend.until_stopped() => {
                     return Some((Err(EtcdError::stopped()), None));
                 }
             }

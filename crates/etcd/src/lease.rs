@@ -108,20 +108,20 @@ pub(super) fn answers(
     ctx: CallContext,
     asked: BoxStream<'static, Result<LeaseKeepAliveRequest>>,
 ) -> BoxStream<'static, Result<LeaseKeepAliveResponse>> {
-    let shutdown = ctx.frontend.context.shutdown.clone();
+    let frontend = ctx.frontend.clone();
     let caller = &ctx.requester.caller;
     let denied = ctx.frontend.cluster.until_denied(caller, |it| it.may(RequiredPermission::User));
     // The first renewal is refused by itself, so that the audit log has its lease.
-    let sources = (asked, shutdown, denied, false);
-    let asked = stream::unfold(sources, async |(mut asked, shutdown, mut denied, has_begun)| {
+    let sources = (asked, frontend, denied, false);
+    let asked = stream::unfold(sources, async |(mut asked, frontend, mut denied, has_begun)| {
         let request = tokio::select! {
             // Renewals that have arrived are answered first.
             biased;
             request = asked.next() => request?,
-            () = shutdown.begun() => Err(EtcdError::stopped()),
+            () = frontend.until_stopped() => Err(EtcdError::stopped()),
             why = &mut denied, if has_begun => Err(EtcdError::from(why)),
         };
-        Some((request, (asked, shutdown, denied, true)))
+        Some((request, (asked, frontend, denied, true)))
     });
     let answers = asked.map(move |asked| {
         let ctx = ctx.clone();

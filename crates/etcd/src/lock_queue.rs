@@ -227,7 +227,7 @@ pub(super) async fn acquire(
         biased;
         why = denied => return Err(why.into()),
         reached = wait_for_turn(ctx, &prefix, &entry, owns_lease) => reached?,
-        () = ctx.frontend.context.shutdown.begun() => {
+        () = ctx.frontend.until_stopped() => {
             return Err(EtcdError::stopped());
         }
     }

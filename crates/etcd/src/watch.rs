@@ -133,7 +133,7 @@ pub(super) fn broadcasts(
 ) -> BoxStream<'static, Result<Broadcast>> {
     let (out, mut queued) = mpsc::channel(RESPONSE_BUFFER);
     let work = async move {
-        let shutdown = ctx.frontend.context.shutdown.clone();
+        let frontend = ctx.frontend.clone();
         let counts = ctx.frontend.counts.clone();
         let _stream = GaugeGuard::new(&counts.streams, 1);
         let is_from_edge = ctx.is_from_edge;
@@ -144,7 +144,7 @@ pub(super) fn broadcasts(
             },
             // For a stream from an edge, `run` handles the shutdown, so that it can send progress
             // notifications before the stream ends.
-            () = shutdown.begun(), if !is_from_edge => {
+            () = frontend.until_stopped(), if !is_from_edge => {
                 let _ = out.send(Err(EtcdError::stopped())).await;
             }
         }
@@ -247,7 +247,7 @@ impl WatchStream {
     async fn run(&mut self, mut requests: Requests) -> Result<(), StreamEnd> {
         let mut next_notification = Instant::now() + progress_interval();
         let mut receiving = true;
-        let shutdown = self.ctx.frontend.context.shutdown.clone();
+        let frontend = self.ctx.frontend.clone();
         loop {
             tokio::select! {
                 request = requests.next(), if receiving => match request {
@@ -268,7 +268,7 @@ impl WatchStream {
                 // The edge resumes each watch on another server, from the last revision that it
                 // has received. Send progress even to watches that recently had events, so that
                 // this revision is recent and unlikely to be compacted.
-                () = shutdown.begun(), if self.ctx.is_from_edge => {
+                () = frontend.until_stopped(), if self.ctx.is_from_edge => {
                     self.groups.iter_mut().for_each(|(_, it)| it.watcher.has_sent_events = false);
                     self.send_progress_notifications().await?;
                     return Err(StreamEnd::Failed(EtcdError::stopped()));

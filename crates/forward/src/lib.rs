@@ -166,7 +166,8 @@ impl Forwarder {
             response = self.read_within(request, lifetime, Duration::ZERO) => response.ok()?,
         };
         let is_ahead = response.extensions().get() > Some(&History::of(&self.cluster));
-        (!is_ahead).then_some(response)
+        // A server that has stopped applying will not follow that restore.
+        (!is_ahead || self.cluster.has_deputy()).then_some(response)
     }
 
     async fn read_within(

@@ -1,6 +1,7 @@
 //! Connections on which an edge with a view, or a server that has stopped applying, passes its
 //! clients' requests on to a server.
 
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -49,6 +50,15 @@ impl Cluster {
         let has_deputy =
             |backend: &Backend| matches!(backend, Backend::Server(it) if it.deputy().is_some());
         self.backend_slot.with_backend(has_deputy).unwrap_or(false)
+    }
+
+    /// Returns once [`Cluster::has_deputy`] holds. A stream of this server's own state then has to end,
+    /// or it would stay silent for good. Its client connects again, and is forwarded.
+    pub async fn until_deputy(&self) {
+        match self.backend_slot.server() {
+            Some(server) => server.deputy_found.notified().await,
+            None => pending().await,
+        }
     }
 
     /// Makes one attempt to connect to a server.

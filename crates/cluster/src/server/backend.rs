@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use remora_access::InitialAccess;
@@ -60,6 +61,8 @@ pub struct Server {
     pub(super) is_view_too_large: AtomicBool,
     /// It lacks the memory or the disk to follow the others. Sampled, because every request asks.
     pub(super) has_stopped_applying: AtomicBool,
+    /// Notified at each sample that finds a [`Server::deputy`].
+    pub deputy_found: Notify,
     pub peer_addresses: Arc<PeerAddresses>,
     pub pool: ConnectionPool,
     pub leader_tasks: LeaderTasks,
@@ -130,6 +133,7 @@ impl Server {
             own_node,
             is_view_too_large: AtomicBool::new(false),
             has_stopped_applying: AtomicBool::new(false),
+            deputy_found: Notify::new(),
             peer_addresses: parts.peer_addresses,
             pool: parts.pool,
             leader_tasks,

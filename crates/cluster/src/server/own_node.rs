@@ -50,6 +50,9 @@ impl Server {
         let lacks_disk = self.raft.is_full() || self.raft.disk_hung_for().is_some();
         let has_stopped = self.raft.lacks_memory() || lacks_disk && self.is_behind();
         self.has_stopped_applying.store(has_stopped, Ordering::Relaxed);
+        if self.deputy().is_some() {
+            self.deputy_found.notify_waiters();
+        }
     }
 
     /// Returns a working server for the requests of this one's clients, if it cannot serve them itself.

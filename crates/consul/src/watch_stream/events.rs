@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::future::OptionFuture;
 use futures::stream::unfold;
+use http::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -111,6 +112,10 @@ impl EventStream {
             let step = if self.round.is_some() { self.evaluate_next() } else { self.wait().await };
             if let Err(failure) = step {
                 self.ended = true;
+                // A lack of memory passes, so the client should resume, as after a stop.
+                if failure.status == StatusCode::TOO_MANY_REQUESTS {
+                    return None;
+                }
                 return Some(if failure.not_held {
                     Err(self.sent)
                 } else {
@@ -173,6 +178,7 @@ impl EventStream {
         tokio::select! {
             biased;
             () = self.frontend.shutdown.begun() => self.ended = true,
+            () = self.frontend.cluster.until_deputy() => self.ended = true,
             Some(()) = OptionFuture::from(self.until.map(sleep_until)) => self.ended = true,
             () = self.rights.changed() => {
                 self.subscriptions.iter_mut().for_each(Subscription::reset);
