@@ -24,6 +24,7 @@ use serde::de::DeserializeOwned;
 
 use remora_access::Denied;
 use remora_cluster::{AdminError, ProposeError, ReadError};
+use remora_http::NoMemory;
 use remora_model::check_json_size;
 
 use super::request_body::RequestBody;
@@ -98,6 +99,16 @@ pub(super) enum ApiError {
 }
 
 pub(super) type Result<T, E = ApiError> = std::result::Result<T, E>;
+
+impl From<NoMemory> for ApiError {
+    fn from(why: NoMemory) -> Self {
+        let status = match why {
+            NoMemory::Busy => StatusCode::TOO_MANY_REQUESTS,
+            NoMemory::TooLarge { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        ApiError::Other(status, why.to_string())
+    }
+}
 
 impl ApiError {
     fn status(&self) -> StatusCode {

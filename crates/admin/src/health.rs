@@ -17,6 +17,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use serde::Deserialize;
 
+use remora_http::reserve_copies;
 use remora_model::fold;
 
 use super::cluster::Result;
@@ -106,6 +107,7 @@ async fn page_instances(
     views.retain(|view| {
         visibility.service(&view.instance.def.name) && visibility.node(&view.node.def.name)
     });
+    let _memory = reserve_copies(views.len())?;
     let rows = views.into_iter().map(|view| Instance::new(&state, view, &unreachable));
     Ok(json(&selection.page(rows.collect())))
 }
@@ -134,6 +136,7 @@ async fn page_nodes(
         unreachable: &unreachable,
     };
     let selected = scope.name.as_deref().map(fold);
+    let _memory = reserve_copies(if selected.is_some() { 1 } else { state.nodes().count() })?;
     let mut rows = sources.nodes(|name| selected.as_ref().is_none_or(|only| *only == fold(name)));
     rows.retain(|node| scope.role.as_deref().is_none_or(|role| role == node.role));
     Ok(json(&selection.page(rows)))

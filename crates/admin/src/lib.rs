@@ -33,7 +33,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{from_fn_with_state, map_request, map_response_with_state};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
 use http::header::{ACCEPT, LOCATION};
@@ -45,7 +45,7 @@ use remora_access::{Caller, Denied};
 use remora_admin_api::ListenerInfo;
 use remora_cluster::{Cluster, Credential};
 use remora_forward::{Forwarder, FromEdge, NOT_FORWARDED};
-use remora_http::{BodyWriter, NoMemory, encode_read};
+use remora_http::{BodyWriter, encode_read};
 use remora_http::{HttpMetrics, RouteRules};
 use remora_identity::ApiIssuer;
 use remora_lifecycle::{Shutdown, TaskContext};
@@ -198,10 +198,7 @@ fn json(rows: &impl Serialize) -> Response {
     let encode = |out: &mut BodyWriter| _ = serde_json::to_writer(out, rows);
     match encode_read(encode) {
         Ok(body) => build_response(StatusCode::OK, JSON, body),
-        Err(why @ NoMemory::Busy) => {
-            build_response(StatusCode::TOO_MANY_REQUESTS, TEXT, why.to_string())
-        }
-        Err(why) => build_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, why.to_string()),
+        Err(why) => cluster::ApiError::from(why).into_response(),
     }
 }
 

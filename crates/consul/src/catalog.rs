@@ -20,6 +20,7 @@ use crate::filter::rows::{Node, Service, ServiceNode};
 use crate::filter::{Filter, schema};
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::Result;
+use crate::http::go_json::Rows;
 use crate::http::params;
 use crate::request::{ConsulRequest, HttpResult, read_body};
 use crate::row_json::{NodeJson, ServiceJson, ServiceNodeJson};
@@ -80,8 +81,7 @@ impl CacheableQuery for Nodes {
         if let Some(near) = &self.near {
             move_to_front(&mut rows, |(name, _)| *name == near);
         }
-        let rows: Vec<NodeJson<'_>> =
-            rows.into_iter().map(|(_, row)| NodeJson::new(row, datacenter)).collect();
+        let rows = Rows(|| rows.iter().map(|(_, row)| NodeJson::new(row, datacenter)));
         Ok(CachedBody::json(&rows, self.pretty))
     }
 }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use remora_access::{Denied, Level, RequiredPermission, Resource};
 use remora_admin_api::{TemplateAgent, TemplateData, TemplateKey, TemplateService};
 use remora_forward::Subject;
+use remora_http::reserve_copies;
 use remora_model::{CheckDef, CheckKind, KeyRange};
 use remora_state::{CheckRow, InstanceKey, NodeDef, NodeRow, State};
 
@@ -85,6 +86,13 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let service = if let Read::Service(name) = read { Some(name) } else { None };
     freshness.add_age_of(link.map(|link| &**link), service);
     let state = call.catalog_of(state)?;
+    let _memory = reserve_copies(match &read {
+        Read::Key(_) => 1,
+        // The values are shared, so a key takes far less than an instance.
+        Read::Prefix(prefix) => state.count_in(&KeyRange::prefix(prefix)) / 4,
+        Read::Service(name) => state.instance_count(name),
+        Read::Services | Read::Nodes => state.nodes().count(),
+    })?;
     let data = match read {
         Read::Key(_) | Read::Prefix(_) if call.linked().is_some() => {
             return Err(ConsulError::bad("templates cannot read the keys of another datacenter"));

@@ -47,7 +47,7 @@ pub use outgoing::{
 };
 pub use read_ahead::{Buffered, ReadAhead};
 pub use response::encoder::{
-    BodyWriter, NoMemory, encode_body, encode_read, reserve_response, reserve_rows,
+    BodyWriter, NoMemory, encode_body, encode_read, reserve_copies, reserve_response, reserve_rows,
 };
 pub use response::prefetch::{Charge, OverBudget, prefetch};
 pub use response::{max_response_size, spare_response_size};

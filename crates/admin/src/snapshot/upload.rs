@@ -114,6 +114,7 @@ fn check_room(bytes: usize) -> Result<()> {
     if memory::budget().has_room_for(bytes) {
         return Ok(());
     }
-    let why = "this server has too little memory to hold the backup beside its data";
+    let why = "this server has too little memory to hold the backup beside its data and clients: use \
+               another server, or one with more memory";
     Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()))
 }

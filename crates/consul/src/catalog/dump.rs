@@ -17,6 +17,7 @@ use crate::blocking::{self, Class, View};
 use crate::context::cursors::{Cursor, TOPICS};
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::{ConsulError, Result};
+use crate::http::go_json::Rows;
 use crate::request::{ConsulRequest, HttpResult};
 use crate::row_json::{CheckJson, NodeJson, ServiceJson};
 
@@ -150,11 +151,14 @@ impl CacheableQuery for Dump {
 
     fn answer(&self, acl_filter: &AclFilter<'_>) -> Result<CachedBody> {
         let state = acl_filter.state;
-        let nodes = state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
-        let rows = nodes.filter_map(|(name, _)| {
-            let instances = state.instances_on_node(name).filter(|row| acl_filter.instance(row));
-            NodeDumpJson::new(state, name, instances, &self.datacenter)
+        let nodes = || state.nodes().filter(|(name, _)| acl_filter.node(name.as_str()));
+        let rows = Rows(|| {
+            nodes().filter_map(|(name, _)| {
+                let instances =
+                    state.instances_on_node(name).filter(|row| acl_filter.instance(row));
+                NodeDumpJson::new(state, name, instances, &self.datacenter)
+            })
         });
-        Ok(CachedBody::json(&rows.collect::<Vec<_>>(), self.pretty))
+        Ok(CachedBody::json(&rows, self.pretty))
     }
 }

@@ -13,6 +13,7 @@ use crate::filter::rows::{Check, Instance};
 use crate::filter::{Filter, schema};
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::{ConsulError, Result};
+use crate::http::go_json::Rows;
 use crate::http::params;
 use crate::request::{ConsulRequest, HttpResult};
 use crate::row_json::{CheckJson, HealthJson, state_filter};
@@ -106,12 +107,13 @@ impl CheckSelector {
         checks: impl Iterator<Item = &'a Arc<CheckRow>>,
     ) -> Result<CachedBody> {
         let state = acl_filter.state;
-        let rows: Vec<CheckJson<'_>> = self.filter.apply(|filter| {
+        let checks: Vec<&Arc<CheckRow>> = self.filter.apply(|filter| {
             let kept = |row: &&Arc<CheckRow>| {
                 acl_filter.check(row) && filter.keeps(&Check::of(state, row))
             };
-            checks.filter(kept).map(|row| CheckJson::of(state, row)).collect()
+            checks.filter(kept).collect()
         })?;
+        let rows = Rows(|| checks.iter().map(|row| CheckJson::of(state, row)));
         Ok(CachedBody::json(&rows, self.pretty))
     }
 }

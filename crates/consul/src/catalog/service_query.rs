@@ -6,6 +6,7 @@ use remora_state::{InstanceView, NodeRow};
 use crate::blocking::cached_query::CachedBody;
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::Result;
+use crate::http::go_json::Rows;
 use crate::http::params;
 use crate::request::ConsulRequest;
 
@@ -63,8 +64,7 @@ impl ServiceSelector {
         if let Some(near) = &self.near {
             move_to_front(&mut instances, |view| view.instance.node == *near);
         }
-        let rows: Vec<R> = instances.into_iter().map(row).collect();
-        CachedBody::json(&rows, self.pretty)
+        CachedBody::json(&Rows(|| instances.iter().copied().map(&row)), self.pretty)
     }
 }
 

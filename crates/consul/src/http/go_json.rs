@@ -20,6 +20,16 @@ impl From<NoMemory> for ConsulError {
     }
 }
 
+/// A list whose rows are made while it is encoded. All of them at once may take more memory than their
+/// JSON, and no budget would count that.
+pub struct Rows<F>(pub F);
+
+impl<F: Fn() -> I, I: IntoIterator<Item: Serialize>> Serialize for Rows<F> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0())
+    }
+}
+
 /// Encodes a value as JSON. Pretty JSON ends with a newline, compact JSON does not.
 pub fn to_vec<T: Serialize>(value: &T, pretty: bool) -> Result<Vec<u8>, NoMemory> {
     encode_read(|out| write(out, value, pretty))

@@ -32,6 +32,13 @@ pub fn reserve_rows(len: usize) -> Result<Option<Reservation>, NoMemory> {
     reserve_in(&MEDIUM, len)
 }
 
+/// The same for a response that is built from copies of this many rows of the state.
+pub fn reserve_copies(rows: usize) -> Result<Option<Reservation>, NoMemory> {
+    /// An instance with its check, and its strings.
+    const ROW: usize = 768;
+    reserve_rows(rows * ROW)
+}
+
 fn reserve_in(budget: &super::ResponseBudget, len: usize) -> Result<Option<Reservation>, NoMemory> {
     (len > UNRESERVED).then(|| budget.reserve_to_build(len).ok_or(NoMemory::Busy)).transpose()
 }
