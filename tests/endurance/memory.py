@@ -37,6 +37,7 @@ from .memory_load import (
 from .memory_overload import (
     LISTED,
     READERS_BY_API,
+    check_catalog_reads,
     check_commands_beside_server,
     check_configured_limit,
     check_parallel_reads,
@@ -438,6 +439,7 @@ def cells():
         rows[f"data-limit/restores/workers-{workers}"] = (check_repeated_restores, workers)
         rows[f"data-limit/changing-sizes/workers-{workers}"] = (check_changing_sizes, workers)
         rows[f"overload/undone-deletion/workers-{workers}"] = (check_undone_deletion, workers)
+        rows[f"overload/catalog/workers-{workers}"] = (check_catalog_reads, workers)
         for percent in (0, 33, 90):
             rows[f"overload/restores/{percent}/workers-{workers}"] = (check_two_restores, workers, percent)
         for api, shape in itertools.product(READERS_BY_API, LISTED):

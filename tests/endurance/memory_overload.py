@@ -2,9 +2,11 @@
 
 import collections
 import contextlib
+import json
 import os
 import random
 import subprocess
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -15,10 +17,28 @@ from .cluster import DEADLINE, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER
 from .memory_load import encode, random_text, require_reads
 from .memory_quota import ROWS, VALUES, count_rows, start_three, try_restore
-from .memory_tables import Filler, etcd, is_out_of_space, key_range, keys, restart
+from .memory_tables import (
+    Filler,
+    Table,
+    etcd,
+    is_out_of_space,
+    key_range,
+    keys,
+    put,
+    restart,
+)
 
 READERS = 16
 READS = 8
+INSTANCES = 24_000
+CATALOG_READS = [
+    "/v1/catalog/service/web?pretty",
+    "/v1/health/service/web?stale",
+    "/v1/health/state/any?stale",
+    "/v1/internal/ui/nodes?stale",
+    "/v1/agent/template-data?service=web",
+    "/status/catalog/instances?service=web",
+]
 # The chart's probes.
 READINESS = "/readyz?exclude=linearizable_read"
 STARTUP = "/readyz?startup"
@@ -46,7 +66,23 @@ def read_by_grpc(server, prefix):
     return result.stderr.splitlines()[-1] if result.returncode else 200
 
 
-READERS_BY_API = {"gateway": read_by_gateway, "consul": read_by_consul, "grpc": read_by_grpc}
+def read_in_etcd_write(server, prefix):
+    operations = [{"request_range": key_range(prefix)}, {"request_put": {"key": encode("marker")}}]
+    return server.call(*etcd("kv/txn", success=operations)).status
+
+
+def read_in_consul_write(server, prefix):
+    operations = [{"Verb": "get-tree", "Key": f"{prefix}/"}, {"Verb": "set", "Key": "marker"}]
+    return server.call("PUT", "/v1/txn", [{"KV": operation} for operation in operations]).status
+
+
+READERS_BY_API = {
+    "gateway": read_by_gateway,
+    "consul": read_by_consul,
+    "grpc": read_by_grpc,
+    "etcd-write": read_in_etcd_write,
+    "consul-write": read_in_consul_write,
+}
 # About as much as one response may have: in values, or in the overhead of tiny keys.
 LISTED = {"values": (VALUES, 20 * MIB), "tiny": (keys(ROWS, 0), 6 * MIB)}
 
@@ -67,6 +103,27 @@ def check_parallel_reads(cluster, api, shape, workers):
     cluster.remarks.append(str(dict(results)))
     require(results[200], f"no read has finished: {results}")
     wait_until("a single read succeeds", lambda: READERS_BY_API[api](server, "k") == 200)
+
+
+def check_catalog_reads(cluster, workers):
+    """One service has so many instances that the rows of a response take more than its JSON."""
+    server = start_with_workers(cluster, workers)
+
+    def register(number):
+        service = {"ID": f"web{number}", "Service": "web", "Tags": ["a", "b"]}
+        check = {"CheckID": f"check{number}", "Name": "check", "ServiceID": service["ID"]}
+        return put("catalog/register", Node=f"n{number // 4}", Address="::1", Service=service, Check=check)
+
+    filler = Filler(server, Table(register, None, ()))
+    for _, response in filler.exchange(range(INSTANCES), register):
+        require(response.status == 200, f"a registration was refused: {response}")
+    for path in CATALOG_READS:
+        with ThreadPoolExecutor(4 * READERS) as pool:
+            # Equal queries would share one response.
+            reads = pool.map(partial(server.call, "GET"), [f"{path}&{n}" for n in range(READERS * READS)])
+            results = collections.Counter(response.status for response in reads)
+        require(results[200], f"no read of {path} has finished: {results}")
+    require_reads(server)
 
 
 def save_full_store(server, size):
@@ -159,8 +216,25 @@ def check_update_of_small_server(cluster):
     """It serves through the others, until a rolling update in the order of Kubernetes reaches it last."""
     large, other, small = start_three(cluster, [AMPLE, AMPLE, SERVER])
     wait_until("the quota follows the majority", lambda: large.status()["quota"] > SERVER)
+    # A server without data has not followed this restore.
+    backup = str(cluster.directory / "backup")
+    for command in ("save", "restore"):
+        require(large.cli("snapshot", command, backup).returncode == 0, f"cannot {command} a backup")
+    watches = [small.connect(), small.connect()]
+    watches[0].request("GET", "/v1/watch?key=marker")
+    watches[1].request("POST", "/v3/watch", json.dumps({"create_request": {"key": encode("marker")}}))
+    streams = [watch.getresponse() for watch in watches]
+    require(all(stream.status == 200 for stream in streams), "a watch was refused")
     Filler(large, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
+    for watch, stream in zip(watches, streams, strict=True):
+        # Heartbeats would defeat the socket's timeout.
+        ending = threading.Thread(target=stream.read, daemon=True)
+        ending.start()
+        ending.join(DEADLINE / 2)
+        require(not ending.is_alive(), "a watch stays open on the frozen state")
+        watch.close()
     session = wait_until("it creates a session", lambda: small.must("PUT", "/v1/session/create", {"Node": "s1"}))
+    require(small.call("GET", "/v1/snapshot?stale").status >= 500, "it saves its frozen state")
     for number in range(2):
         wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
         large.must("PUT", "/v1/agent/service/register", {"Name": "web", "Port": number + 1})
