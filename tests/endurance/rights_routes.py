@@ -130,7 +130,7 @@ BACKUPS = ["/v1/snapshot", "/admin/snapshot", gateway("maintenance/snapshot")]
 METRICS = ("/metrics", "/v1/agent/metrics")
 # Writes, and reads that one permission allows or denies as a whole.
 WITHOUT_ROWS = """
-/admin/agent-ca /admin/agent-ca/finish /admin/agent-ca/rotate
+/admin/acl/last-import /admin/agent-ca /admin/agent-ca/finish /admin/agent-ca/rotate
 / /admin/acl /admin/agent/drain /admin/agent/eject /admin/agent/readmit /admin/agent/render
 /admin/exclusions /admin/snapshot/keys /admin/snapshot/preview /admin/snapshot/saved
 /admin/import/etcd /admin/join-token /admin/join-tokens /admin/join-tokens/ /admin/revoke/
