@@ -134,8 +134,7 @@ pub(super) fn broadcasts(
     let (out, mut queued) = mpsc::channel(RESPONSE_BUFFER);
     let work = async move {
         let frontend = ctx.frontend.clone();
-        let counts = ctx.frontend.counts.clone();
-        let _stream = GaugeGuard::new(&counts.streams, 1);
+        let _stream = GaugeGuard::new(&frontend.counts.streams, 1);
         let is_from_edge = ctx.is_from_edge;
         let mut watch_stream = WatchStream::new(ctx, out.clone());
         tokio::select! {
