@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use remora_access::{Denied, Level, RequiredPermission, Resource};
+use remora_access::{Caller, Denied, Level, RequiredPermission, Resource};
 use remora_admin_api::{TemplateAgent, TemplateData, TemplateKey, TemplateService};
 use remora_forward::Subject;
 use remora_http::reserve_copies;
@@ -86,13 +86,7 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
     let service = if let Read::Service(name) = read { Some(name) } else { None };
     freshness.add_age_of(link.map(|link| &**link), service);
     let state = call.catalog_of(state)?;
-    let _memory = reserve_copies(match &read {
-        Read::Key(_) => 1,
-        // The values are shared, so a key takes far less than an instance.
-        Read::Prefix(prefix) => state.count_in(&KeyRange::prefix(prefix)) / 4,
-        Read::Service(name) => state.instance_count(name),
-        Read::Services | Read::Nodes => state.nodes().count(),
-    })?;
+    let _memory = reserve_copies(count_copies(&state, &call.requester.caller, &read))?;
     let data = match read {
         Read::Key(_) | Read::Prefix(_) if call.linked().is_some() => {
             return Err(ConsulError::bad("templates cannot read the keys of another datacenter"));
@@ -104,6 +98,24 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
         Read::Nodes => list_nodes(&call.acl_filter(&state)?),
     };
     Ok(response::with_freshness(response::json(&data, call.pretty()), &freshness))
+}
+
+/// Returns about how many rows a read copies. What the caller may not read counts for nothing, or a
+/// refusal would reveal its size.
+fn count_copies(state: &State, caller: &Caller, read: &Read<'_>) -> usize {
+    match read {
+        Read::Key(_) => 1,
+        Read::Prefix(prefix) => {
+            let range = KeyRange::prefix(prefix);
+            // The values are shared, so a key takes far less than an instance.
+            if state.hides_range(caller, &range) { 0 } else { state.count_in(&range) / 4 }
+        }
+        Read::Service(name) => {
+            let need = RequiredPermission::Rule(Resource::Service, name, Level::Read);
+            state.authorize(caller, need).map_or(0, |()| state.instance_count(name))
+        }
+        Read::Services | Read::Nodes => state.nodes().count(),
+    }
 }
 
 fn get_key(call: &ConsulRequest<'_>, state: &State, key: &Bytes) -> Result<TemplateData> {

@@ -47,7 +47,8 @@ pub async fn answer(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         return Ok(respond(&call, &state, done, None));
     };
     let command = Command::ConsulTxn(ops);
-    let _memory = reserve_response(call.frontend.cluster.snapshot().estimate_response(&command))?;
+    let size = call.frontend.cluster.snapshot().estimate_response(&call.requester.caller, &command);
+    let _memory = reserve_response(size)?;
     let done = match call.propose(command).await? {
         Outcome::Sequence(done) => done.map_err(|failures| op_errors(&wanted, failures)),
         other => return Err(ConsulError::internal(format!("unexpected outcome {other:?}"))),

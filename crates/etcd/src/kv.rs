@@ -215,7 +215,8 @@ pub(super) async fn write(
 
 /// Takes the memory for the response to a command, while that can still be refused.
 fn reserve_for(ctx: &CallContext, command: &Command) -> Result<Option<Reservation>> {
-    Ok(reserve_response(ctx.frontend.cluster.snapshot().estimate_response(command))?)
+    let size = ctx.frontend.cluster.snapshot().estimate_response(&ctx.requester.caller, command);
+    Ok(reserve_response(size)?)
 }
 
 pub(super) async fn put(ctx: CallContext, request: PutRequest) -> Result<PutResponse> {

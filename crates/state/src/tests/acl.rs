@@ -13,13 +13,13 @@ use remora_model::{
     ServiceDef, SessionId, Source,
 };
 
-use super::TestStore;
 use super::accounts::denied;
 use super::restore::{backup, restore};
 use super::sessions::session;
+use super::{TestStore, put};
 use crate::{
-    CatalogOp, Change, Command, CommandRejected, EventDef, KvCommand, NodeDef, Outcome,
-    SnapshotScope, State,
+    CatalogOp, Change, Command, CommandRejected, ConsulTxnOp, EventDef, KeyOp, KvCommand, NodeDef,
+    Outcome, RangeQuery, SnapshotScope, State, Txn, TxnOp,
 };
 
 fn holder(of: u8) -> Caller {
@@ -95,6 +95,22 @@ impl TestStore {
             store.acl(command);
         }
         store
+    }
+}
+
+#[test]
+fn a_response_is_estimated_only_from_keys_that_its_caller_may_read() {
+    let mut store = TestStore::with_tokens();
+    store.apply(ClusterTime(0), Command::Put(put("secret/a", &"x".repeat(1000))));
+    let query = RangeQuery { range: KeyRange::prefix(&"secret/".into()), ..RangeQuery::default() };
+    for command in [
+        Command::EtcdTxn(Txn { success: vec![TxnOp::Range(query)], ..Txn::default() }),
+        Command::ConsulTxn(vec![ConsulTxnOp::Key("secret/".into(), KeyOp::GetTree)]),
+        Command::ConsulTxn(vec![ConsulTxnOp::Key("secret/a".into(), KeyOp::Get)]),
+    ] {
+        let estimates = [holder(10), holder(11), Caller::Nobody]
+            .map(|caller| store.state.estimate_response(&caller, &command));
+        assert_eq!(estimates, [1200, 0, 0], "{command:?}");
     }
 }
 
