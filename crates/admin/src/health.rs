@@ -136,7 +136,8 @@ async fn page_nodes(
         unreachable: &unreachable,
     };
     let selected = scope.name.as_deref().map(fold);
-    let _memory = reserve_copies(if selected.is_some() { 1 } else { state.nodes().count() })?;
+    let visible = state.nodes().filter(|(name, _)| visibility.node(name.as_str()));
+    let _memory = reserve_copies(if selected.is_some() { 1 } else { visible.count() })?;
     let mut rows = sources.nodes(|name| selected.as_ref().is_none_or(|only| *only == fold(name)));
     rows.retain(|node| scope.role.as_deref().is_none_or(|role| role == node.role));
     Ok(json(&selection.page(rows)))

@@ -27,7 +27,7 @@ use crate::http::response;
 use crate::request::{ConsulRequest, HttpResult};
 
 /// The subject of a request.
-enum Read<'a> {
+pub enum Read<'a> {
     Key(Bytes),
     Prefix(Bytes),
     Service(&'a str),
@@ -102,19 +102,27 @@ pub async fn answer(call: ConsulRequest<'_>) -> HttpResult {
 
 /// Returns about how many rows a read copies. What the caller may not read counts for nothing, or a
 /// refusal would reveal its size.
-fn count_copies(state: &State, caller: &Caller, read: &Read<'_>) -> usize {
+pub fn count_copies(state: &State, caller: &Caller, read: &Read<'_>) -> usize {
+    /// A key shares its value, and a list of services has only the IDs of their instances.
+    const SMALL_ROWS_PER_COPY: usize = 4;
+    let Ok(rights) = state.authorizer_or_anonymous(caller) else { return 0 };
+    let instances_of = |service: &str| {
+        if rights.sees(Resource::Service, service) { state.instance_count(service) } else { 0 }
+    };
     match read {
         Read::Key(_) => 1,
         Read::Prefix(prefix) => {
-            let range = KeyRange::prefix(prefix);
-            // The values are shared, so a key takes far less than an instance.
-            if state.hides_range(caller, &range) { 0 } else { state.count_in(&range) / 4 }
+            let parts = state.readable_parts(caller, &KeyRange::prefix(prefix));
+            parts.iter().map(|part| state.count_in(part)).sum::<usize>() / SMALL_ROWS_PER_COPY
         }
-        Read::Service(name) => {
-            let need = RequiredPermission::Rule(Resource::Service, name, Level::Read);
-            state.authorize(caller, need).map_or(0, |()| state.instance_count(name))
+        Read::Service(name) => instances_of(name),
+        Read::Services => {
+            let instances = state.service_names().map(|name| instances_of(name.as_str()));
+            instances.sum::<usize>() / SMALL_ROWS_PER_COPY
         }
-        Read::Services | Read::Nodes => state.nodes().count(),
+        Read::Nodes => {
+            state.nodes().filter(|(name, _)| rights.sees(Resource::Node, name.as_str())).count()
+        }
     }
 }
 

@@ -17,6 +17,11 @@ use super::txn_etcd::{Txn, TxnOp};
 /// Checking so many keys costs less than reading all of a caller's rules.
 const FEW_KEYS: usize = 32;
 
+/// The caller's rights on the first key of a part of [`Authorizer::split_keys`] hold for all of it.
+fn may_read_start(rights: &Authorizer<'_>, part: &KeyRange) -> bool {
+    rights.may(RequiredPermission::Read(&KeyRange::one(part.key.clone()))).is_ok()
+}
+
 impl State {
     fn access_scope(&self) -> Scope<'_> {
         Scope { accounts: &self.accounts, acl: &self.acl, now: self.stamp }
@@ -60,13 +65,20 @@ impl State {
         resources.iter().any(|resource| authorizer.may_any(*resource, level))
     }
 
+    /// Returns the parts of a range that the caller may read. The memory for a response is reserved by
+    /// those alone, or a refusal would reveal the size of hidden keys.
+    pub fn readable_parts(&self, caller: &Caller, range: &KeyRange) -> Vec<KeyRange> {
+        let Ok(rights) = self.authorizer(caller) else { return Vec::new() };
+        let mut parts = rights.split_keys(range);
+        parts.retain(|part| may_read_start(&rights, part));
+        parts
+    }
+
     /// Returns whether the caller's rules hide every key that the range could have. A response must
     /// then not depend on those keys, or it would let the caller spell out their names.
     pub fn hides_range(&self, caller: &Caller, range: &KeyRange) -> bool {
         let Ok(rights) = self.authorizer(caller) else { return true };
-        let is_denied = |part: &KeyRange| {
-            rights.may(RequiredPermission::Read(&KeyRange::one(part.key.clone()))).is_err()
-        };
+        let is_denied = |part: &KeyRange| !may_read_start(&rights, part);
         is_denied(range) && rights.split_keys(range).iter().all(is_denied)
     }
 

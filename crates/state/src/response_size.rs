@@ -61,12 +61,9 @@ impl Estimator<'_> {
 
     /// Takes each returned key for an average one of its range, so that no row has to be visited.
     fn range(&self, range: &KeyRange, max_rows: usize) -> usize {
-        // A caller who gets none of the keys must not hold their memory, or learn their size from a refusal.
-        if self.state.hides_range(self.caller, range) {
-            return 0;
-        }
-        let count = self.state.count_in(range);
-        let average = self.state.value_bytes_in(range).checked_div(count).unwrap_or(0);
-        count.min(max_rows) * (KEY_OVERHEAD + average)
+        let parts = self.state.readable_parts(self.caller, range);
+        let count: usize = parts.iter().map(|part| self.state.count_in(part)).sum();
+        let bytes: usize = parts.iter().map(|part| self.state.value_bytes_in(part)).sum();
+        count.min(max_rows) * (KEY_OVERHEAD + bytes.checked_div(count).unwrap_or(0))
     }
 }

@@ -102,15 +102,26 @@ impl TestStore {
 fn a_response_is_estimated_only_from_keys_that_its_caller_may_read() {
     let mut store = TestStore::with_tokens();
     store.apply(ClusterTime(0), Command::Put(put("secret/a", &"x".repeat(1000))));
+    store.apply(ClusterTime(0), Command::Put(put("secret/b", &"x".repeat(100))));
+    store.acl(C::PolicyPut(PolicyPut::made(
+        AclId(102),
+        "b",
+        r#"key "secret/b" { policy = "read" }"#,
+    )));
+    store.acl(C::TokenPut(token(13, &[102])));
     let query = RangeQuery { range: KeyRange::prefix(&"secret/".into()), ..RangeQuery::default() };
-    for command in [
-        Command::EtcdTxn(Txn { success: vec![TxnOp::Range(query)], ..Txn::default() }),
-        Command::ConsulTxn(vec![ConsulTxnOp::Key("secret/".into(), KeyOp::GetTree)]),
-        Command::ConsulTxn(vec![ConsulTxnOp::Key("secret/a".into(), KeyOp::Get)]),
+    let consul = |key: &'static str, op| Command::ConsulTxn(vec![ConsulTxnOp::Key(key.into(), op)]);
+    for (command, expected) in [
+        (
+            Command::EtcdTxn(Txn { success: vec![TxnOp::Range(query)], ..Txn::default() }),
+            [1500, 300, 0, 0],
+        ),
+        (consul("secret/", KeyOp::GetTree), [1500, 300, 0, 0]),
+        (consul("secret/a", KeyOp::Get), [1200, 0, 0, 0]),
     ] {
-        let estimates = [holder(10), holder(11), Caller::Nobody]
+        let estimates = [holder(10), holder(13), holder(11), Caller::Nobody]
             .map(|caller| store.state.estimate_response(&caller, &command));
-        assert_eq!(estimates, [1200, 0, 0], "{command:?}");
+        assert_eq!(estimates, expected, "{command:?}");
     }
 }
 
