@@ -16,6 +16,7 @@ use remora_state::{CheckRow, InstanceRow, InstanceView, KeyRow, NodeRow, State};
 
 use crate::attributes::{self, LocalityJson, MetaJson, PortJson};
 use crate::check_target::CheckFieldsWriter;
+use crate::http::acl_filter::AclFilter;
 
 /// A key of `/v1/kv`.
 pub struct KeyJson<'a> {
@@ -287,11 +288,19 @@ pub struct CheckJson<'a> {
     instance: Option<&'a ServiceDef>,
     /// True if the indexes are encoded. In an agent's own list they are 0.
     indexed: bool,
+    /// True if the definition is omitted, because it may have a password.
+    is_redacted: bool,
 }
 
 impl<'a> CheckJson<'a> {
     pub fn new(row: &'a CheckRow, node: &'a str, instance: Option<&'a ServiceDef>) -> Self {
-        CheckJson { row, node, instance, indexed: true }
+        let is_redacted = row.source == Source::Catalog && row.def.kind.has_credentials();
+        CheckJson { row, node, instance, indexed: true, is_redacted }
+    }
+
+    /// Shows credentials if the caller may write the check, as a program that runs external checks may.
+    pub fn for_caller(self, acl_filter: &AclFilter<'_>) -> Self {
+        CheckJson { is_redacted: self.is_redacted && !acl_filter.may_write_check(self.row), ..self }
     }
 
     /// Returns a check for the agent's own list.
@@ -336,7 +345,7 @@ impl Serialize for CheckJson<'_> {
         fields.serialize_field("Interval", &interval)?;
         fields.serialize_field("Timeout", &timeout)?;
         fields.serialize_field("ExposedPort", &0)?;
-        fields.serialize_field("Definition", &Definition(self.row))?;
+        fields.serialize_field("Definition", &Definition(self))?;
         fields.serialize_field("CreateIndex", &create)?;
         fields.serialize_field("ModifyIndex", &modified)?;
         fields.end()
@@ -354,12 +363,15 @@ pub fn interval_and_timeout(def: &CheckDef) -> (String, String) {
 }
 
 /// How a check is run. Only shown for rows that were registered through the catalog.
-struct Definition<'a>(&'a CheckRow);
+struct Definition<'a>(&'a CheckJson<'a>);
 
 impl Serialize for Definition<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut members = CheckFieldsWriter(serializer.serialize_map(None)?);
-        let CheckRow { def, source: Source::Catalog, .. } = self.0 else { return members.0.end() };
+        let CheckRow { def, source, .. } = self.0.row;
+        if *source != Source::Catalog || self.0.is_redacted {
+            return members.0.end();
+        }
         if let CheckKind::Probe { interval, timeout, .. } = def.kind {
             members.span("Interval", interval)?;
             members.span("Timeout", timeout)?;

@@ -190,6 +190,13 @@ fn row_of<'a>(
             Row::Node(NodeJson::new(row, call.frontend.cluster.datacenter()))
         }
         ConsulTxnRow::Instance(row) => Row::Service(ServiceJson(row)),
-        ConsulTxnRow::Check(row) => Row::Check(CheckJson::of(state, row)),
+        ConsulTxnRow::Check(row) => {
+            let check = CheckJson::of(state, row);
+            // A token that was deleted since its write still gets the result.
+            Row::Check(match call.acl_filter(state) {
+                Ok(acl_filter) => check.for_caller(&acl_filter),
+                Err(_) => check,
+            })
+        }
     })
 }

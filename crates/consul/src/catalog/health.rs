@@ -113,7 +113,8 @@ impl CheckSelector {
             };
             checks.filter(kept).collect()
         })?;
-        let rows = Rows(|| checks.iter().map(|row| CheckJson::of(state, row)));
+        let rows =
+            Rows(|| checks.iter().map(|row| CheckJson::of(state, row).for_caller(acl_filter)));
         Ok(CachedBody::json(&rows, self.pretty))
     }
 }
@@ -159,7 +160,8 @@ impl CacheableQuery for ServiceChecksQuery {
                 let (node, def) = (&instance.node.def.name, &instance.instance.def);
                 let kept = |row: &&Arc<CheckRow>| filter.keeps(&Check::new(row, node, Some(def)));
                 let checks = instance.checks.iter().filter(kept);
-                rows.extend(checks.map(|row| CheckJson::new(row, node, Some(def))));
+                let checks = checks.map(|row| CheckJson::new(row, node, Some(def)));
+                rows.extend(checks.map(|check| check.for_caller(acl_filter)));
             }
         })?;
         Ok(CachedBody::json(&rows, self.which.pretty))
