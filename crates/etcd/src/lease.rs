@@ -118,7 +118,8 @@ pub(super) fn answers(
             // Renewals that have arrived are answered first.
             biased;
             request = asked.next() => request?,
-            () = frontend.until_stopped() => Err(EtcdError::stopped()),
+            // The leader renews a lease, so that also works at a server that has stopped applying.
+            () = frontend.context.shutdown.begun() => Err(EtcdError::stopped()),
             why = &mut denied, if has_begun => Err(EtcdError::from(why)),
         };
         Some((request, (asked, frontend, denied, true)))
