@@ -132,5 +132,5 @@ fails 'not restored' deploy cluster/s1.example s1.example --restore /etc/hostnam
 cp other/s1.example/api-ca.key cluster/s1.example/authority # As if left from an earlier restore.
 cp other/s1.example/management-token cluster/s1.example/ # As if rotated after the backup.
 deploy cluster/s1.example s1.example --restore last.backup 2>&1 | tee log
-grep "older than this directory's management token" log
+grep "lacks this directory's management token" log
 [ "$(remora kv get web/color)" = blue ]

@@ -47,9 +47,10 @@ fn warn_of_rotation(backup: &State) {
     let digest = digest_of_secret(bare(&secret));
     if backup.acl().enabled() && backup.acl().held(&digest, backup.stamp()).is_none() {
         note!(
-            "remora: warning: the backup is older than this directory's management token. That token \
-             is invalid now, and the former one is valid again. Get a token from `remora acl reset \
-             --data-dir {DATA}`, run `remora acl rotate` with it, and delete the tokens that it lists"
+            "remora: warning: the backup lacks this directory's management token, so that is invalid \
+             now. If you have rotated it since the backup, the former one is valid again. Get a token \
+             from `remora acl reset --data-dir {DATA}`, run `remora acl rotate` with it, and delete the \
+             tokens that it lists"
         );
     }
 }
