@@ -1,7 +1,7 @@
 //! One update of the catalog in flight, and the requests that wait for it.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use remora_model::limits;
 use remora_state::{CatalogOp, NodeDef, State};
@@ -81,8 +81,6 @@ pub(super) struct CatalogUpdate {
     pub(super) has_pending_rows: bool,
     /// The state may lack the agent's last write, and so does not tell whether an edit changes a row.
     pub(super) is_state_stale: bool,
-    /// Set in place of sending the command, if the leader no longer grants some of its permissions.
-    pub(super) withdrawn: Arc<OnceLock<Vec<Permission>>>,
     touched: RowIds,
 }
 

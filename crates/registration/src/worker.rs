@@ -60,7 +60,7 @@ use remora_state::{Outcome, Topic};
 use remora_telemetry::Metrics;
 
 use super::app_start;
-use super::author::Author;
+use super::author::{Author, Permission};
 use super::catalog_update::{CatalogUpdate, Pending};
 use super::check_timers::CheckTimers;
 use super::handle::{Answer, Request};
@@ -78,7 +78,14 @@ const CATCH_UP_POLL: Duration = Duration::from_secs(1);
 /// one.
 const MAX_BATCH: usize = 512;
 
-type PendingProposal = BoxFuture<'static, Result<Outcome, ProposeError>>;
+type PendingProposal = BoxFuture<'static, Result<Reply, ProposeError>>;
+
+/// How the cluster has answered an update.
+enum Reply {
+    Outcome(Outcome),
+    /// The leader no longer grants these permissions of the update, so its command was not sent.
+    Withdrawn(Vec<Permission>),
+}
 
 /// The channels that the worker reads.
 pub(super) struct Inputs {

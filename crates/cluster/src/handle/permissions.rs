@@ -29,7 +29,7 @@ impl Cluster {
                 if state.has_catalog() && permissions.contains(&WritePermission::Unauthenticated) {
                     state = self.read(Consistency::Linearizable).await?;
                 }
-                Some(permissions.iter().map(|permission| permission.holds(&state)).collect())
+                Some(WritePermission::judge(permissions, &state))
             } else if let Some(edge) = self.backend_slot.edge() {
                 drop(state);
                 let call = calls::check_permissions(permissions.to_vec(), Forwarding::Cluster);
@@ -39,7 +39,7 @@ impl Cluster {
                 timeout(limits::LEADER_TIMEOUT, ask_leader(&server, permissions)).await.ok()
             } else {
                 let state = self.read(Consistency::Linearizable).await?;
-                Some(permissions.iter().map(|permission| permission.holds(&state)).collect())
+                Some(WritePermission::judge(permissions, &state))
             };
             verdicts.ok_or(ReadError::NoLeader)
         }

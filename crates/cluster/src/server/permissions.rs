@@ -22,7 +22,7 @@ impl Server {
         let leader = self.leader(&self.raft.status())?;
         if leader == self.id() {
             let state = timeout(TIMEOUT, self.read_batcher.read()).await.ok()?.ok()?;
-            return Some(permissions.iter().map(|permission| permission.holds(&state)).collect());
+            return Some(WritePermission::judge(permissions, &state));
         }
         let addr = self.peer_addresses.addr(leader).filter(|_| reach == Forwarding::Cluster)?;
         let call = calls::check_permissions(permissions.to_vec(), Forwarding::Leader);

@@ -8,7 +8,7 @@ use remora_cluster::Consistency;
 use remora_model::{CheckDef, Health, Index, UNCHECKED_SINCE_RETURN};
 use remora_state::{Outcome, State};
 
-use super::{PendingProposal, Worker};
+use super::{PendingProposal, Reply, Worker};
 use crate::local_state::UnsentResult;
 use crate::scope::Scope;
 use crate::sync::{adopt_catalog, restore_statuses, stayed_in_service};
@@ -23,7 +23,7 @@ impl Worker {
             (is_first && self.cluster.require_server().is_ok()).then(|| self.cluster.clone())?;
         Some(Box::pin(async move {
             let _ = timeout(LOG_TIMEOUT, cluster.read(Consistency::Linearizable)).await;
-            Ok(Outcome::Done)
+            Ok(Reply::Outcome(Outcome::Done))
         }))
     }
 

@@ -7,13 +7,12 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::time::Instant;
 
-use remora_access::Denied;
 use remora_cluster::ProposeError;
 use remora_lifecycle::{Gate, Level, subject};
 use remora_model::{NodeId, Role, Source};
 use remora_state::{CatalogOp, CommandRejected, Outcome, State};
 
-use super::{CATCH_UP_POLL, PendingProposal, Worker, no_space, revocations};
+use super::{CATCH_UP_POLL, PendingProposal, Reply, Worker, no_space, revocations};
 use crate::catalog_update::CatalogUpdate;
 use crate::plan::LocalRequest;
 use crate::scope::LastComparison;
@@ -61,7 +60,7 @@ impl Worker {
             if !self.sync.compared && cluster_status.leader.is_none() {
                 self.adopt(&cluster.own_node_snapshot());
             }
-            let held = async move { cluster.wait_for_name().await };
+            let held = async move { cluster.wait_for_name().await.map(Reply::Outcome) };
             return Some((CatalogUpdate::default(), Box::pin(held)));
         }
         let state = self.cluster.own_node_snapshot();
@@ -94,16 +93,13 @@ impl Worker {
             self.persisted.persist_first(&self.local, &catalog_update.edits).boxed()
         };
         let unconfirmed = self.unconfirmed(&catalog_update, &state);
-        let verdict = catalog_update.withdrawn.clone();
         let proposal = async move {
             persisted.await;
             let withdrawn = revocations::find_withdrawn(&cluster, unconfirmed).await?;
             if !withdrawn.is_empty() {
-                // Only this future sets it.
-                let _ = verdict.set(withdrawn);
-                return Ok(Outcome::Refused(Denied::Permission.into()));
+                return Ok(Reply::Withdrawn(withdrawn));
             }
-            cluster.update_node(ops, withdraws).await
+            cluster.update_node(ops, withdraws).await.map(Reply::Outcome)
         };
         Some((catalog_update, Box::pin(proposal)))
     }

@@ -11,7 +11,7 @@ use remora_identity::KeyRing;
 use remora_model::{Feature, Source};
 use remora_state::{Outcome, State};
 
-use super::{PendingProposal, Worker};
+use super::{PendingProposal, Reply, Worker};
 use crate::plan::LocalRequest;
 use crate::scope::LastComparison;
 
@@ -50,7 +50,7 @@ impl Worker {
         self.key_fetch = Some(Box::pin(fetch(self.cluster.clone(), key.clone())));
         Some(Box::pin(async move {
             let _ = timeout(MAX_WAIT, key.wait()).await;
-            Ok(Outcome::Done)
+            Ok(Reply::Outcome(Outcome::Done))
         }))
     }
 

@@ -2,12 +2,13 @@
 
 use tokio::time::Instant;
 
+use remora_access::Denied;
 use remora_cluster::ProposeError;
 use remora_lifecycle::{Gate, Level, subject};
 use remora_state::{CommandRejected, Outcome};
 
-use super::Worker;
 use super::pending::is_outage;
+use super::{Reply, Worker};
 use crate::RegistrationError;
 use crate::catalog_update::{CatalogUpdate, Pending};
 use crate::pending_rows::{PendingRows, Row};
@@ -17,7 +18,7 @@ impl Worker {
     pub(super) fn handle_outcome(
         &mut self,
         mut catalog_update: CatalogUpdate,
-        result: Result<Outcome, ProposeError>,
+        result: Result<Reply, ProposeError>,
     ) {
         let now = Instant::now();
         let has_waited_for_name = catalog_update.ops.is_empty();
@@ -25,11 +26,16 @@ impl Worker {
         if result.is_ok() {
             self.sync.stalled_since = None;
         }
+        let result = match result {
+            Ok(Reply::Withdrawn(permissions)) if catalog_update.has_pending_rows => {
+                return self.discard_changes(&permissions);
+            }
+            Ok(Reply::Withdrawn(_)) => Ok(Outcome::Refused(Denied::Permission.into())),
+            Ok(Reply::Outcome(outcome)) => Ok(outcome),
+            Err(error) => Err(error),
+        };
         if catalog_update.has_pending_rows {
-            return match catalog_update.withdrawn.get() {
-                Some(withdrawn) => self.discard_changes(withdrawn),
-                None => self.handle_pending_outcome(result),
-            };
+            return self.handle_pending_outcome(result);
         }
         let error = match result {
             Ok(Outcome::Refused(refusal)) => self.refused(&mut catalog_update, refusal),

@@ -137,7 +137,12 @@ pub enum WritePermission {
 }
 
 impl WritePermission {
-    pub fn holds(&self, state: &State) -> bool {
+    /// Returns for each permission whether it holds in this state.
+    pub fn judge(permissions: &[WritePermission], state: &State) -> Vec<bool> {
+        permissions.iter().map(|permission| permission.holds(state)).collect()
+    }
+
+    fn holds(&self, state: &State) -> bool {
         let (caller, resource, name) = match self {
             WritePermission::Unauthenticated => return !state.requires_authentication(),
             WritePermission::Service(caller, name) => (caller, Resource::Service, name),
