@@ -10,10 +10,10 @@ use std::time::Duration;
 use h2::Reason;
 
 use crate::config::{RetryOn, UpstreamConfig};
-use crate::message::Break;
 use crate::message::body::Body;
 use crate::message::head::Request;
 use crate::message::repeatable::Repeatable;
+use crate::message::{Break, grpc};
 
 /// A request that cannot be repeated takes no connection that has been idle for longer. It could
 /// cross the instance's closing of that connection, and servers wait at least twice as long.
@@ -52,6 +52,9 @@ impl Outcome {
             "UNAVAILABLE" => Outcome::Bad,
             "RESOURCE_EXHAUSTED" => Outcome::Refused,
             "OK" => Outcome::Good,
+            // Apps also send these for bad requests, so they eject nobody. But they do not show that
+            // the instance works, or slow peers would lose their calls to one that fails quickly.
+            _ if grpc::is_server_error(status) => Outcome::Refused,
             _ => Outcome::ClientError,
         }
     }

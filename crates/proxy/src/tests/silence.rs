@@ -135,3 +135,16 @@ async fn a_tcp_instance_that_keeps_closing_without_an_answer_is_ejected_if_answe
         assert_eq!(calls().counts.errors >= 5, has_answers);
     }
 }
+
+#[tokio::test]
+async fn only_a_grpc_status_that_does_not_blame_the_server_is_an_answer() {
+    // OK, NOT_FOUND, UNKNOWN, INTERNAL and UNAVAILABLE.
+    for (code, is_answer) in [(0, true), (5, true), (2, false), (13, false), (14, false)] {
+        let mut scene = Scene::new(http_config(), (Http2, Http2), ALONE).await;
+        let mut client = scene.connect().await;
+        let response = format!("{GRPC_RESPONSE}\ngrpc-status: {code}");
+        scene.exchange(&mut client, GRPC_CALL, &response).await;
+        let target = scene.harness.proxy.configured_upstream(0).targets().remove(0);
+        assert_eq!(target.load.silence.has_ever_answered(), is_answer, "{code}");
+    }
+}
