@@ -318,6 +318,8 @@ impl Upstream {
         let has_fallback =
             levels.flat_map(LocalitySet::members).any(|one| !one.target.health.is_out(now));
         if !has_fallback && is_at_ejection_limit(level, target, now, limit) {
+            // After an outage of all instances, the ejected ones may be those that work again.
+            level.members().for_each(|member| member.target.health.hasten_trial(now));
             return;
         }
         let Some(period) = target.health.eject(now) else { return };

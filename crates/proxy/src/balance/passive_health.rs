@@ -89,6 +89,11 @@ impl PassiveHealth {
         }
     }
 
+    /// Makes the next trial of an ejected endpoint due as soon as after a first ejection.
+    pub fn hasten_trial(&self, now: Duration) {
+        self.trial_at.fetch_min(nanos(now + BASE_EJECTION), Ordering::Relaxed);
+    }
+
     /// Records a response that is no error. Returns whether that ends an ejection.
     pub fn record_success(&self, now: Duration) -> bool {
         self.errors.store(0, Ordering::Relaxed);

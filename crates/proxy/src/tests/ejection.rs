@@ -148,3 +148,20 @@ async fn a_tcp_instance_that_reads_before_it_closes_has_no_error() {
         assert_eq!(harness.errors(), u64::from(!reads), "{reads}, {half_closes}");
     }
 }
+
+#[tokio::test]
+async fn an_ejected_instance_is_tried_soon_only_while_its_peer_fails_too() {
+    let scene = Scene::new(http_config(), (Http1, Http1), EQUAL).await;
+    let upstream = scene.harness.proxy.configured_upstream(0);
+    let [ejected, peer] = &upstream.targets()[..] else { panic!("two instances") };
+    for _ in 0..10 {
+        ejected.health.begin(upstream.now());
+        upstream.record_unreachable(ejected, "connection refused");
+    }
+    let is_tried_soon = || ejected.health.accepts(upstream.now() + Duration::from_secs(1), true);
+    for _ in 0..ERRORS {
+        assert!(!is_tried_soon());
+        upstream.record_outcome(peer, crate::policy::Outcome::Bad);
+    }
+    assert!(is_tried_soon() && !peer.health.is_ejected());
+}
