@@ -22,6 +22,8 @@ use crate::upstream::queue::PickedInstance;
 
 /// Time for a reset to follow an instance's close: a round trip to a distant host.
 const RESET_WAIT: Duration = Duration::from_millis(250);
+/// How often a client that has closed its side is checked. That is the interval of TCP's keepalive.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The instance's side of a tunnel.
 pub(crate) struct Tunnel {
@@ -81,6 +83,7 @@ impl Tunnel {
         }
         // By when the instance must follow the close of a client that it has not answered.
         let mut close_deadline = None;
+        let mut client_checked = begun;
         // Polled only when it wakes the task, instead of for each piece of data.
         let mut closing =
             FuturesUnordered::from_iter([upstream.closing_or_aged(&picked.target, begun)]);
@@ -129,6 +132,18 @@ impl Tunnel {
                 return Poll::Ready(Ok(()));
             }
             if !is_unproven {
+                // A frozen instance never follows a close. Only the reset that answers a keepalive
+                // probe tells a client that has left from one that still waits for its answer.
+                while up.is_done
+                    && timer.poll_past(cx, client_checked + CLIENT_CHECK_INTERVAL).is_ready()
+                {
+                    client_checked = Instant::now();
+                    if client.stream.has_failed() {
+                        // With a close instead of a reset, the instance still gets all bytes.
+                        down.end = Some(Break::Closed);
+                        return Poll::Ready(Ok(()));
+                    }
+                }
                 ready!(timer.poll_past(cx, active + timeouts.idle));
                 return Poll::Ready(Err(Fault::Idle));
             }

@@ -111,3 +111,29 @@ async fn open_connections_count_for_the_balance() {
     assert_eq!((apps[0].connections(), apps[1].connections()), (20, 20));
     assert_eq!(harness.metric("remora_proxy_active", "api"), 40.0);
 }
+
+#[tokio::test]
+async fn a_frozen_instance_keeps_only_the_clients_that_still_wait() {
+    let (app, mut connections) = App::manual("one").await;
+    let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+    let mut half_close = async || {
+        let mut client = TcpStream::connect(harness.addr).await.unwrap();
+        client.write_all(b"call").await.unwrap();
+        client.shutdown().await.unwrap();
+        let (mut instance, mut call) = (soon(connections.recv()).await.unwrap(), Vec::new());
+        soon(instance.read_to_end(&mut call)).await.unwrap();
+        assert_eq!(call, b"call");
+        (client, instance)
+    };
+    let ((gone, abandoned), (mut waiting, mut instance)) = (half_close().await, half_close().await);
+    // The kernel of a client that has left answers a keepalive probe like this.
+    gone.set_zero_linger().unwrap();
+    drop(gone);
+    skip(MINUTE).await;
+    let open = || harness.proxy.calls(&|_| false).remove(0).connections;
+    eventually("one tunnel has ended", async || open() == 1).await;
+    assert!(abandoned.take_error().unwrap().is_none(), "a reset could lose the call");
+    skip(MINUTE).await;
+    instance.write_u8(7).await.unwrap();
+    assert_eq!(soon(waiting.read_u8()).await.unwrap(), 7);
+}

@@ -62,7 +62,12 @@ impl Stream {
     pub(crate) async fn is_reset_within(&self, time: Duration) -> bool {
         let Some(stream) = self.tcp() else { return false };
         let _ = timeout(time, stream.ready(Interest::ERROR)).await;
-        matches!(stream.take_error(), Ok(Some(_)))
+        self.has_failed()
+    }
+
+    /// Returns whether the connection was reset or has timed out. A read does not show that after a close.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.tcp().is_some_and(|stream| matches!(stream.take_error(), Ok(Some(_))))
     }
 
     /// Returns whether an idle connection can be reused. It cannot if the other end has closed it,
