@@ -23,6 +23,7 @@ struct HalfMinute {
     failed: AtomicU32,
     unserved: AtomicU32,
     untimed: AtomicU32,
+    continued: AtomicU32,
     /// The number of responses in each latency bucket.
     latencies: [AtomicU32; BUCKETS],
 }
@@ -35,6 +36,7 @@ impl Default for HalfMinute {
             failed: AtomicU32::new(0),
             unserved: AtomicU32::new(0),
             untimed: AtomicU32::new(0),
+            continued: AtomicU32::new(0),
             latencies: std::array::from_fn(|_| AtomicU32::new(0)),
         }
     }
@@ -94,6 +96,16 @@ impl RecentRequests {
         self.at(now).untimed.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a request again that has expired, but is still served. That does not add to the rate.
+    pub fn continued(&self, now: Duration) {
+        self.at(now).continued.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns when a request that is recorded now expires.
+    pub fn expiry(now: Duration) -> Duration {
+        Duration::from_secs((number(now) + 1) * WINDOW.as_secs())
+    }
+
     /// Records that a request has failed, with or without a response.
     pub fn failed(&self, now: Duration) {
         self.at(now).failed.fetch_add(1, Ordering::Relaxed);
@@ -115,6 +127,7 @@ impl RecentRequests {
             half.failed.store(0, Ordering::Relaxed);
             half.unserved.store(0, Ordering::Relaxed);
             half.untimed.store(0, Ordering::Relaxed);
+            half.continued.store(0, Ordering::Relaxed);
             half.latencies.iter().for_each(|count| count.store(0, Ordering::Relaxed));
         }
         half
@@ -131,12 +144,14 @@ impl RecentRequests {
         let mut failed = 0_u64;
         let mut unserved = 0_u64;
         let mut untimed = 0_u64;
+        let mut continued = 0_u64;
         let mut latencies = [0; BUCKETS];
         for half in &self.0 {
             if half.number.load(Ordering::Relaxed) + 1 >= current {
                 failed += u64::from(half.failed.load(Ordering::Relaxed));
                 unserved += u64::from(half.unserved.load(Ordering::Relaxed));
                 untimed += u64::from(half.untimed.load(Ordering::Relaxed));
+                continued += u64::from(half.continued.load(Ordering::Relaxed));
                 for (sum, count) in latencies.iter_mut().zip(&half.latencies) {
                     *sum += u64::from(count.load(Ordering::Relaxed));
                 }
@@ -144,8 +159,8 @@ impl RecentRequests {
         }
         let begun = WINDOW * u32::try_from(current.saturating_sub(2)).unwrap_or(u32::MAX);
         let seconds = now.saturating_sub(begun).as_secs_f64().max(1.0);
-        let requests = latencies.iter().sum::<u64>() + unserved + untimed;
-        let rate = requests as f64 / seconds;
+        let new = latencies.iter().sum::<u64>() + unserved + untimed;
+        let (requests, rate) = (new + continued, new as f64 / seconds);
         RecentCounts { requests, rate, failed: failed + unserved, unserved, latencies }
     }
 }

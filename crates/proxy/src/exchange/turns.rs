@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::PROMPT_CLOSE;
 use super::tally::GaveUp;
+use crate::balance::RecentRequests;
 use crate::policy::Outcome;
 use crate::transport::socket::Socket;
 use crate::upstream::Upstream;
@@ -41,7 +42,7 @@ pub(crate) async fn wait_for_early_close(client: &mut Socket) -> Option<Duration
 }
 
 /// Times are on the upstream's clock.
-pub(super) struct Turns<'t> {
+pub(crate) struct Turns<'t> {
     upstream: &'t Upstream,
     target: &'t EndpointTarget,
     /// When the connection was opened, until either end speaks.
@@ -50,6 +51,8 @@ pub(super) struct Turns<'t> {
     waiting_since: Option<Duration>,
     /// When the client has sent its last bytes, or else has connected.
     client_spoke_at: Duration,
+    /// Until when the connection is among the upstream's recent calls.
+    counted_until: Duration,
     client: ClientState,
     has_instance_spoken: bool,
     /// The client had left before the instance was connected, so any answer is too late.
@@ -67,7 +70,7 @@ enum ClientState {
 }
 
 impl<'t> Turns<'t> {
-    pub(super) fn new(upstream: &'t Upstream, target: &'t EndpointTarget, now: Duration) -> Self {
+    pub(crate) fn new(upstream: &'t Upstream, target: &'t EndpointTarget, now: Duration) -> Self {
         let (unused_since, client) = (Some(now), ClientState::Open);
         let mut turns = Turns {
             upstream,
@@ -75,6 +78,7 @@ impl<'t> Turns<'t> {
             unused_since,
             waiting_since: None,
             client_spoke_at: now,
+            counted_until: RecentRequests::expiry(now),
             client,
             has_instance_spoken: false,
             has_client_left_early: false,
@@ -99,7 +103,7 @@ impl<'t> Turns<'t> {
         }
     }
 
-    pub(super) fn client_spoke(&mut self, now: Duration) {
+    pub(crate) fn client_spoke(&mut self, now: Duration) {
         if self.unused_since.take().is_some() {
             self.upstream.comparison.instances_greet.store(false, Ordering::Relaxed);
         }
@@ -107,7 +111,7 @@ impl<'t> Turns<'t> {
         self.begin_call(now);
     }
 
-    pub(super) fn instance_spoke(&mut self, now: Duration) {
+    pub(crate) fn instance_spoke(&mut self, now: Duration) {
         if !std::mem::replace(&mut self.has_instance_spoken, true) {
             self.upstream.comparison.instances_answer.store(true, Ordering::Relaxed);
         }
@@ -121,6 +125,11 @@ impl<'t> Turns<'t> {
                 self.count_if_given_up();
             }
             self.client = ClientState::Closed;
+        }
+        // A pool opens few connections, so one that fails would otherwise pass for all of its calls.
+        if now >= self.counted_until {
+            self.counted_until = RecentRequests::expiry(now);
+            self.upstream.meter.recent.continued(now);
         }
         match self.waiting_since.take() {
             Some(since) => {

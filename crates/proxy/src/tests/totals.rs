@@ -5,6 +5,7 @@ use h2::Reason;
 use super::peers::*;
 use super::scene::*;
 use super::*;
+use crate::exchange::turns::Turns;
 
 #[tokio::test]
 async fn clients_without_an_instance_count_as_errors_of_the_upstream() {
@@ -319,4 +320,30 @@ async fn a_client_that_only_writes_is_no_error_while_its_instance_answers_others
     let row = || harness.proxy.calls(&|_| false).remove(0);
     eventually("the connections have ended", async || row().connections == 0).await;
     assert_eq!((row().counts.requests, row().counts.errors), (2, 0));
+}
+
+#[tokio::test]
+async fn an_old_tcp_connection_counts_once_while_it_gets_answers() {
+    let app = App::http("one").await;
+    let harness = Harness::with(upstream(Protocol::Tcp), &[&app]).await;
+    harness.wait_for_instances(1).await;
+    let upstream = harness.proxy.configured_upstream(0);
+    let (target, calls) = (upstream.targets().remove(0), &upstream.meter.recent);
+    let opened = Duration::from_secs(10);
+    let [mut working, mut hung] = [(); 2].map(|()| {
+        calls.responded(opened, Duration::ZERO);
+        Turns::new(&upstream, &target, opened)
+    });
+    for second in 10..200 {
+        let now = Duration::from_secs(second);
+        hung.client_spoke(now);
+        working.client_spoke(now);
+        working.instance_spoke(now);
+        let (counts, is_new) = (calls.counts(now), second < 60);
+        assert_eq!(
+            (counts.requests, counts.rate > 0.0),
+            (1 + u64::from(is_new), is_new),
+            "{second}"
+        );
+    }
 }

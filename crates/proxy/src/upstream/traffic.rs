@@ -48,6 +48,10 @@ impl UpstreamRequests {
         self.untimed.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(crate) fn continued(&self, now: Duration) {
+        self.recent.continued(now);
+    }
+
     /// Records that a call which is counted already has failed.
     pub(crate) fn failed(&self, now: Duration, why: &dyn Display) {
         self.recent.failed(now);
