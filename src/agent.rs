@@ -137,11 +137,13 @@ pub async fn run(resolved: Resolved, source: &ConfigSource) -> Result<u8> {
 /// wait in the kernel, in order. In the worker's queue of 256 they would overflow, and be overtaken.
 const IO_EVENTS_PER_TICK: usize = 56;
 
-/// Runs the agent's future on a runtime of its own.
-pub fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
+/// Runs the agent's future on a runtime of its own. `limit` is the memory that the config allows.
+pub fn block_on<T>(limit: Option<usize>, future: impl Future<Output = Result<T>>) -> Result<T> {
+    memory::set_up(memory::Setup { limit, release: crate::allocator::release });
     process::save_inherited();
     process::raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(memory::budget().worker_threads())
         .enable_all()
         .on_thread_park(crate::allocator::collect)
         .max_io_events_per_tick(IO_EVENTS_PER_TICK)
@@ -160,10 +162,6 @@ impl Agent {
     /// Starts the agent. Returns none if a signal stops the process before that is done. The
     /// started tasks then end as in a crash, which the files on disk and other agents tolerate.
     pub async fn start(resolved: Resolved, signals: &mut Signals) -> Result<Option<Agent>> {
-        memory::set_up(memory::Setup {
-            limit: resolved.memory,
-            release: crate::allocator::release,
-        });
         // Replaying the log blocks the thread, and signals have to be handled meanwhile.
         let runtime = Handle::current();
         let mut building = Box::pin(run_blocking(move || {

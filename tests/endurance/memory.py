@@ -41,6 +41,7 @@ from .memory_overload import (
     check_commands_beside_server,
     check_configured_limit,
     check_parallel_reads,
+    check_restore_beside_busy_servers,
     check_two_restores,
     check_undone_deletion,
     check_update_of_small_server,
@@ -432,18 +433,22 @@ def cells():
             rows[f"small-edge/{name}/{moment}"] = (check_small_edge, name, moment)
     for percent in (0, 20, 40, 100):
         rows[f"quota/restore-over/{percent}"] = (check_restore_over_data, percent)
-        for size, workers in ((256, 2), (384, 2), (256, 16), (384, 16), (1024, 16), (576, 64)):
-            name = f"quota/restore-over/{percent}/rlimit-{size}/workers-{workers}"
+        for size, cores in ((256, 2), (384, 2), (256, 16), (384, 16), (1024, 16), (576, 64)):
+            name = f"quota/restore-over/{percent}/rlimit-{size}/cores-{cores}"
             rows[name] = (check_restore_over_data, percent, size * MIB, workers)
-    for workers in (2, 16):
-        rows[f"data-limit/restores/workers-{workers}"] = (check_repeated_restores, workers)
-        rows[f"data-limit/changing-sizes/workers-{workers}"] = (check_changing_sizes, workers)
-        rows[f"overload/undone-deletion/workers-{workers}"] = (check_undone_deletion, workers)
-        rows[f"overload/catalog/workers-{workers}"] = (check_catalog_reads, workers)
+    for cores in (2, 16):
+        rows[f"data-limit/restores/cores-{cores}"] = (check_repeated_restores, cores)
+        rows[f"data-limit/changing-sizes/cores-{cores}"] = (check_changing_sizes, cores)
+        rows[f"overload/undone-deletion/cores-{cores}"] = (check_undone_deletion, cores)
+        rows[f"overload/catalog/cores-{cores}"] = (check_catalog_reads, cores)
+        rows[f"overload/restores/busy-peers/cores-{cores}"] = (check_restore_beside_busy_servers, cores)
         for percent in (0, 33, 90):
-            rows[f"overload/restores/{percent}/workers-{workers}"] = (check_two_restores, workers, percent)
+            rows[f"overload/restores/{percent}/cores-{cores}"] = (check_two_restores, cores, percent)
         for api, shape in itertools.product(READERS_BY_API, LISTED):
-            rows[f"overload/reads/{api}/{shape}/workers-{workers}"] = (check_parallel_reads, api, shape, workers)
+            rows[f"overload/reads/{api}/{shape}/cores-{cores}"] = (check_parallel_reads, api, shape, cores)
+    # Only a server of this size starts 16 worker threads.
+    rows["overload/reads/large-server"] = (check_parallel_reads, "gateway", "values", 16, 4 * SERVER)
+    rows["overload/restores/large-server"] = (check_two_restores, 16, 33, 4 * SERVER)
     rows |= {f"old-states/{it}": (check_old_states, it) for it in ("backups", "watches", "edges")}
     rows |= {
         "old-states/restore": (check_restore_beside_backup,),

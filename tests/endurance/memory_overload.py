@@ -44,9 +44,10 @@ READINESS = "/readyz?exclude=linearizable_read"
 STARTUP = "/readyz?startup"
 
 
-def start_with_workers(cluster, workers, size=SERVER):
+def start_with_cores(cluster, cores, size=SERVER):
+    """The server starts fewer worker threads than that if its memory is small."""
     server = cluster.limit(cluster.add_servers(1)[0], size)
-    server.env["TOKIO_WORKER_THREADS"] = str(workers)
+    server.env["TOKIO_WORKER_THREADS"] = str(cores)
     return cluster.start_servers()[0]
 
 
@@ -87,11 +88,11 @@ READERS_BY_API = {
 LISTED = {"values": (VALUES, 20 * MIB), "tiny": (keys(ROWS, 0), 6 * MIB)}
 
 
-def check_parallel_reads(cluster, api, shape, workers):
+def check_parallel_reads(cluster, api, shape, cores, memory=SERVER):
     """Some of the reads must finish, and small requests must not wait for them."""
-    server = start_with_workers(cluster, workers)
+    server = start_with_cores(cluster, cores, memory)
     table, size = LISTED[shape]
-    Filler(server, table).grow_unrefused(size)
+    Filler(server, table).grow_unrefused(size * memory // SERVER)
     spare = server.status()["quota"] * 9 // 10 - server.status()["size"]
     for number in 2 * list(range(spare // (500 * KIB))):
         server.must(*etcd("kv/put", key=encode(f"other/{number}"), value=random_text(640 * KIB)))
@@ -105,9 +106,9 @@ def check_parallel_reads(cluster, api, shape, workers):
     wait_until("a single read succeeds", lambda: READERS_BY_API[api](server, "k") == 200)
 
 
-def check_catalog_reads(cluster, workers):
+def check_catalog_reads(cluster, cores):
     """One service has so many instances that the rows of a response take more than its JSON."""
-    server = start_with_workers(cluster, workers)
+    server = start_with_cores(cluster, cores)
 
     def register(number):
         service = {"ID": f"web{number}", "Service": "web", "Tags": ["a", "b"]}
@@ -142,10 +143,10 @@ def grow_to(filler, percent, step):
     del server.cluster.remarks[:-1]
 
 
-def check_undone_deletion(cluster, workers):
+def check_undone_deletion(cluster, cores):
     """Two thirds of a nearly full store are deleted, and the updates of the rest scatter its pages."""
     size = 2 * SERVER
-    server = start_with_workers(cluster, workers, size)
+    server = start_with_cores(cluster, cores, size)
     filler = Filler(server, VALUES)
     grow_to(filler, 95, 2 * MIB)
     backup, expected = str(cluster.directory / "backup"), count_rows(server)[0]
@@ -169,10 +170,10 @@ def delete_and_compact(server):
     require(response.status == 200 or "has been compacted" in response.text, f"cannot compact: {response}")
 
 
-def check_two_restores(cluster, workers, percent):
+def check_two_restores(cluster, cores, percent, memory=SERVER):
     """Two restores and two dry runs of a full backup meet other data, with its history, and readers."""
-    server = start_with_workers(cluster, workers)
-    backup, _ = save_full_store(server, SERVER)
+    server = start_with_cores(cluster, cores, memory)
+    backup, _ = save_full_store(server, memory)
     delete_and_compact(server)
     grow_to(Filler(server, keys(ROWS, 0)), percent, MIB // 4)
     with ThreadPoolExecutor(4 + READERS) as pool:
@@ -184,6 +185,31 @@ def check_two_restores(cluster, workers, percent):
     # The memory returns some seconds later.
     wait_until("the backup fits after a deletion", lambda: try_restore(server, backup))
     restart(server)
+
+
+def check_restore_beside_busy_servers(cluster, cores):
+    """The server that receives the restore is idle, while clients list keys at the others."""
+    for server in cluster.add_servers(3):
+        cluster.limit(server, SERVER).env["TOKIO_WORKER_THREADS"] = str(cores)
+    idle, *busy = cluster.start_servers()
+    backup, _ = save_full_store(idle, SERVER)
+    delete_and_compact(idle)
+    filler = Filler(idle, keys(ROWS, 0))
+    grow_to(filler, 20, MIB // 4)
+    restart(idle)
+    listing = etcd("kv/range", limit=5000, serializable=True, **key_range("k"))
+    with ThreadPoolExecutor(1 + 2 * READERS) as pool:
+
+        def read(times):
+            list(pool.map(lambda server: [server.call(*listing) for _ in range(times)], busy * READERS))
+
+        read(READS)
+        restore = pool.submit(try_restore, idle, backup)
+        while not restore.done():
+            read(2)
+    cluster.remarks.append("restored" if restore.result() else "refused")
+    for server in busy:
+        require(count_rows(server) == count_rows(idle), f"{server.name} has other keys")
 
 
 def check_commands_beside_server(cluster):

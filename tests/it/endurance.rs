@@ -40,7 +40,7 @@ fn legal_requests_do_not_exhaust_memory() {
 #[test]
 #[ignore = "needs root"]
 fn freed_memory_does_not_count_against_a_data_limit() {
-    run_sample("memory/data-limit/restores/workers-16");
+    run_sample("memory/data-limit/restores/cores-16");
 }
 
 #[test]

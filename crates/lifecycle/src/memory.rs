@@ -237,6 +237,11 @@ impl MemoryBudget {
         self.totals.limit
     }
 
+    /// Returns how many worker threads the runtime gets.
+    pub fn worker_threads(&self) -> usize {
+        limit::worker_threads(self.limit())
+    }
+
     /// Returns what this agent can hold as a server.
     pub fn server(&self) -> ServerMemory {
         ServerMemory::new(self.limit())

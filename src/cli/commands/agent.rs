@@ -138,7 +138,7 @@ pub(super) fn run(args: Args) -> Result<Exit> {
 /// Runs the agent until shutdown.
 pub(super) fn run_resolved(resolved: Resolved, source: ConfigSource) -> Result<Exit> {
     let data_dir = resolved.cluster.data_dir.clone();
-    let code = agent::block_on(async move { agent::run(resolved, &source).await });
+    let code = agent::block_on(resolved.memory, async move { agent::run(resolved, &source).await });
     let hint = || data_dir.as_deref().and_then(data_dir_owner::access_hint);
     code.map(Exit::Command).map_err(|error| agent_failure(error).with_hint(hint()))
 }

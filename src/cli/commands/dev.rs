@@ -37,7 +37,7 @@ const FALLBACK_PORTS: u16 = 100;
 
 pub(super) fn run(args: Args) -> Result {
     args.log.init()?;
-    agent::block_on(async move {
+    agent::block_on(None, async move {
         let temp_data_dir = agent::TempDataDir::new()?;
         let (ports, flags) = args.ports();
         let flags = Flags { data_dir: Some(temp_data_dir.path().to_owned()), ..flags };

@@ -15,6 +15,11 @@ const RESERVED: u64 = 128 << 20;
 /// The number of worker threads for which `RESERVED` suffices, and what each further one adds.
 const COVERED_WORKERS: u64 = 16;
 const RESERVED_PER_WORKER: u64 = 4 << 20;
+/// The allocator keeps up to 8 MiB of partly used pages for each thread, which no other thread can use
+/// or free. With one worker per core, a large host would fill a small container with those.
+const MEMORY_PER_WORKER: usize = 64 << 20;
+/// With two, one long request does not hold up the heartbeats.
+const MIN_WORKERS: usize = 2;
 
 /// Returns the least of `RLIMIT_DATA`, the limits of the cgroups and the machine's memory.
 pub(super) fn read_limit() -> usize {
@@ -23,16 +28,21 @@ pub(super) fn read_limit() -> usize {
     let read = |file: &PathBuf| parse_limit(&read_to_string(file).ok()?);
     let machine = parse_size(&read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
     let data_limit = getrlimit(Resource::Data).current;
-    let data_limit = data_limit.map(|limit| within_data_limit(limit, worker_threads()));
+    let data_limit = data_limit.map(|limit| within_data_limit(limit, cores() as u64));
     let limits = files.iter().filter_map(read).chain(data_limit);
     let least = limits.fold(machine.unwrap_or(DEFAULT), u64::min);
     usize::try_from(least).unwrap_or(usize::MAX)
 }
 
-/// Returns the number of worker threads that tokio starts. The budget may be read before it does.
-fn worker_threads() -> u64 {
+/// Returns the number of worker threads for a process with this much memory.
+pub(super) fn worker_threads(limit: usize) -> usize {
+    cores().min((limit / MEMORY_PER_WORKER).max(MIN_WORKERS))
+}
+
+/// Returns the number of cores, for which tokio's own variable can stand in.
+fn cores() -> usize {
     let configured = env::var("TOKIO_WORKER_THREADS").ok().and_then(|text| text.parse().ok());
-    configured.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get) as u64)
+    configured.or_else(|| thread::available_parallelism().ok()).map_or(1, NonZero::get)
 }
 
 /// Returns the resident memory that fits into this `RLIMIT_DATA`.
