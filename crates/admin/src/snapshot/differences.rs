@@ -34,7 +34,7 @@ pub(super) fn keys(transition: &Transition, prefix: Option<&str>) -> KeyChanges 
     changed.map(|key| (key.clone(), change(key))).collect()
 }
 
-fn differing_keys<'a>(
+pub(super) fn differing_keys<'a>(
     one: &'a State,
     other: &'a State,
     prefix: Option<&'a str>,

@@ -19,7 +19,7 @@ use remora_state::{Command, ConsulTxnOp, KeyOp, KeyPut, OpError, Outcome, Propos
 use remora_text::units::human_bytes;
 
 use super::differences::{self, KeyChange, KeyChanges};
-use super::upload::Transition;
+use super::upload::{Extent, Transition};
 use super::{Limiter, admit};
 use crate::cluster::{ApiError, Result};
 use crate::{AdminState, json};
@@ -44,16 +44,17 @@ pub async fn restore(
 ) -> Result<Response> {
     let permit = admit(&parts, limiter)?;
     let since = since.unwrap_or_else(|| parts.cluster.snapshot().revision());
-    let plan = Transition::with_upload(&parts, body, None, move |transition| {
-        let mut changes = differences::keys(&transition, Some(&prefix));
-        let differing = changes.len();
-        // No summary has announced the loss of a later write.
-        changes.retain(|key, _| transition.before.key_changed(key) <= since);
-        let skipped = (differing - changes.len()) as u64;
-        let transactions = plan(changes);
-        rehearse(&transition.before, &transactions)?;
-        Ok((permit, skipped, transactions))
-    });
+    let plan =
+        Transition::with_upload(&parts, body, Extent::Keys(prefix.clone()), move |transition| {
+            let mut changes = differences::keys(&transition, Some(&prefix));
+            let differing = changes.len();
+            // No summary has announced the loss of a later write.
+            changes.retain(|key, _| transition.before.key_changed(key) <= since);
+            let skipped = (differing - changes.len()) as u64;
+            let transactions = plan(changes);
+            rehearse(&transition.before, &transactions)?;
+            Ok((permit, skipped, transactions))
+        });
     let (_permit, skipped, transactions) = plan.await?;
     let mut result = RestoredKeys { skipped, ..RestoredKeys::default() };
     for ops in transactions {

@@ -13,7 +13,7 @@ use remora_cluster::RestoreOptions;
 use remora_model::NodeId;
 
 use super::keys::{plan, rehearse};
-use super::upload::Transition;
+use super::upload::{Extent, Transition};
 use super::{Limiter, admit, affected, credentials, differences};
 use crate::cluster::{ApiError, Result};
 use crate::survey::{Scheduler, key_reads};
@@ -45,8 +45,8 @@ pub async fn show(
         with_access: is_set(&params.with_access),
         allow_open: is_set(&params.allow_open),
     };
-    let options = is_full_restore.then_some(options);
-    let summary = Transition::with_upload(&parts, body, options, move |transition| {
+    let extent = params.prefix.clone().map_or(Extent::All(options), Extent::Keys);
+    let summary = Transition::with_upload(&parts, body, extent, move |transition| {
         // The work continues if the client disconnects, and so must the limit on it.
         let _permit = permit;
         summarize(&transition, params.prefix.as_deref(), &reads)

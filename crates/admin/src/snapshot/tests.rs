@@ -8,13 +8,11 @@ use remora_access::{
     AclCommand, AclTokenPut, DefaultPolicy, Kind, PasswordHash, Permission, SecretId, UserCommand,
 };
 use remora_admin_api::{RestoreSummary, RestoredKeys};
-use remora_cluster::{AuthenticatedCaller, Cluster};
+use remora_cluster::{AuthenticatedCaller, Cluster, RestoreOptions};
 use remora_model::{AclId, KeyRange, LeaseId, NodeId, QueryId, limits};
-use remora_state::{
-    AccessAfterRestore, Command, Put, QueryDef, QueryTarget, QueryTemplate, Safeguards, State,
-};
+use remora_state::{Command, Put, QueryDef, QueryTarget, QueryTemplate, Safeguards, State};
 
-use super::upload::Transition;
+use super::upload::{Extent, Transition};
 use super::{differences, keys, preview};
 use crate::tests::solo;
 
@@ -29,19 +27,16 @@ fn put(key: &str, value: &[u8], lease: i64) -> Command {
     })
 }
 
-fn transition(cluster: &Cluster, backup: &Arc<State>) -> Transition {
-    Transition::new(
-        cluster.snapshot(),
-        State::clone(backup),
-        &Safeguards::default(),
-        AccessAfterRestore::Backup,
-    )
-    .unwrap()
+fn transition(cluster: &Cluster, backup: &Arc<State>, prefix: Option<&str>) -> Transition {
+    let all = Extent::All(RestoreOptions { with_access: true, allow_open: false });
+    let extent = prefix.map_or(all, |prefix| Extent::Keys(prefix.to_owned()));
+    Transition::new(cluster.snapshot(), State::clone(backup), Safeguards::default(), &extent)
+        .unwrap()
 }
 
 fn summary(cluster: &Cluster, backup: &Arc<State>, prefix: Option<&str>) -> RestoreSummary {
     let summary = preview::summarize(
-        &transition(cluster, backup),
+        &transition(cluster, backup, prefix),
         prefix,
         &BTreeMap::from([(NodeId(1), Vec::new())]),
     )
@@ -115,9 +110,9 @@ async fn a_deleted_query_with_a_token_is_named_as_kept_or_as_revived() {
     assert_eq!(with_access.revived, ["the token of prepared query lending"]);
     assert!(with_access.kept.is_empty());
 
-    let (guards, access) = (Safeguards::default(), AccessAfterRestore::Current);
+    let (guards, extent) = (Safeguards::default(), Extent::All(RestoreOptions::default()));
     let plain =
-        Transition::new(cluster.snapshot(), State::clone(&backup), &guards, access).unwrap();
+        Transition::new(cluster.snapshot(), State::clone(&backup), guards, &extent).unwrap();
     let plain = preview::summarize(&plain, None, &BTreeMap::new()).unwrap();
     assert_eq!(
         plain.kept,
@@ -151,7 +146,7 @@ async fn keys_are_written_in_bounded_transactions_that_keep_a_concurrent_write()
     for name in &names {
         cluster.overtake(put(name, b"wrong", 0));
     }
-    let plan = keys::plan(differences::keys(&transition(&cluster, &backup), Some("")));
+    let plan = keys::plan(differences::keys(&transition(&cluster, &backup, Some("")), Some("")));
     assert_eq!(Vec::from_iter(plan.iter().map(Vec::len)), [limits::TXN_OPS, 2, 1]);
 
     cluster.overtake(put("007", b"concurrent", 0));

@@ -12,20 +12,25 @@ use remora_http::pieces;
 use remora_lifecycle::memory::{self, Class};
 use remora_lifecycle::run_blocking;
 use remora_model::limits;
-use remora_state::{AccessAfterRestore, BackupReader, KEY_DELETION, Safeguards, State};
+use remora_state::{BackupReader, KEY_DELETION, Safeguards, State};
 
+use super::differences::differing_keys;
 use crate::AdminParts;
 use crate::cluster::{ApiError, Result};
-
-/// For a restore of keys alone. It takes nothing else from the result, so a difference in access
-/// control is no reason to refuse it.
-pub(super) const KEYS_ALONE: RestoreOptions =
-    RestoreOptions { with_access: true, allow_open: false };
 
 /// The bytes of a backup that are decoded between two samples of the memory.
 const BATCH: usize = 256 * 1024;
 
-/// The current state, and the one that the restore of a backup would lead to.
+/// What is taken from a backup.
+#[derive(Clone)]
+pub(super) enum Extent {
+    All(RestoreOptions),
+    /// The keys with this prefix.
+    Keys(String),
+}
+
+/// The current state, and the one that the restore of a backup would lead to. For [`Extent::Keys`], only
+/// the keys of `after` have a meaning.
 pub(super) struct Transition {
     pub(super) before: Arc<State>,
     pub(super) after: State,
@@ -36,40 +41,43 @@ impl Transition {
     pub(super) fn new(
         before: Arc<State>,
         backup: State,
-        safeguards: &Safeguards,
-        access: AccessAfterRestore,
+        safeguards: Safeguards,
+        extent: &Extent,
     ) -> Result<Transition> {
-        let after = before.preview_restore(backup.clone(), safeguards, access);
-        let after = after.map_err(invalid)?;
-        Ok(Transition { before, after, backup })
+        let after = match extent {
+            Extent::All(options) => {
+                let safeguards = Safeguards { allow_open: options.allow_open, ..safeguards };
+                before.preview_restore(backup.clone(), &safeguards, options.access(&before))
+            }
+            Extent::Keys(_) => before.preview_key_restore(backup.clone(), &safeguards),
+        };
+        Ok(Transition { after: after.map_err(invalid)?, before, backup })
     }
 
-    /// Reads the backup in a body, and passes the transition to `work`, which may take long. Without
-    /// `options`, it is a restore of keys alone.
+    /// Reads the backup in a body, and passes the transition to `work`, which may take long.
     pub(super) async fn with_upload<T: Send + 'static>(
         parts: &AdminParts,
         body: Body,
-        options: Option<RestoreOptions>,
+        extent: Extent,
         work: impl FnOnce(Transition) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let reader = match options {
-            Some(_) => parts.cluster.restore_reader(),
-            None => BackupReader::for_file(&parts.cluster.snapshot(), 0),
+        let reader = match extent {
+            Extent::All(_) => parts.cluster.restore_reader(),
+            Extent::Keys(_) => BackupReader::for_file(&parts.cluster.snapshot(), 0),
         };
         let backup = read_backup(body, reader).await?;
-        let options = options.unwrap_or(KEYS_ALONE);
         let before = parts.cluster.read(Consistency::Linearizable).await?;
-        let access = options.access(&before);
-        let safeguards =
-            Safeguards { allow_open: options.allow_open, ..parts.cluster.safeguards() };
-        // The transition changes every key of a copy of the state. Large reads yield to that.
-        let pool = Class::LargeResponses.pool();
-        let changes = before.key_count().max(backup.key_count());
-        let reservation = pool.reserve(changes * KEY_DELETION as usize);
-        check_room(pool.used())?;
+        let safeguards = parts.cluster.safeguards();
         let result = run_blocking(move || {
-            let _reservation = reservation;
-            Transition::new(before, backup, &safeguards, access).and_then(work)
+            // The keys that are changed in a copy of the state. Large reads yield to that.
+            let changes = match &extent {
+                Extent::All(_) => before.key_count().max(backup.key_count()),
+                Extent::Keys(prefix) => differing_keys(&before, &backup, Some(prefix)).count(),
+            };
+            let pool = Class::LargeResponses.pool();
+            let _reservation = pool.reserve(changes * KEY_DELETION as usize);
+            check_room(pool.used())?;
+            Transition::new(before, backup, safeguards, &extent).and_then(work)
         });
         result.await.map_err(|error| ApiError::Failed(error.to_string()))?
     }

@@ -137,6 +137,17 @@ impl State {
         Ok(restored)
     }
 
+    /// Returns the backup with the current locks and semaphores in place of its own. Its keys without a
+    /// lease or a session are those of [`State::preview_restore`], at no cost for each key of the store.
+    pub fn preview_key_restore(
+        &self,
+        backup: State,
+        safeguards: &Safeguards,
+    ) -> Result<State, CommandRejected> {
+        self.require_level(backup.identity.level)?;
+        Ok(safeguards.prepare_backup(self, backup))
+    }
+
     /// Returns a backup of the state that the replacement would lead to. Below `Feature::Replace`,
     /// a [`Command::Restore`] of that backup stands in for the replacement.
     pub fn back_up_replaced(&self, replacement: Replacement) -> Result<Vec<u8>, CommandRejected> {
