@@ -78,6 +78,8 @@ pub const RECENT_LOCK_GRANTS: usize = 4096;
 /// Grace period for an agent to return after a clean shutdown. The sessions that depend on its node
 /// end afterwards.
 pub const AGENT_RESTART_GRACE: Duration = Duration::from_secs(15);
+/// Size of the request that creates a session, with its name and checks.
+pub const SESSION_DEFINITION: usize = 64 * 1024;
 /// Allowed range of a session's TTL (Consul's limits). The config can change the minimum.
 pub const SESSION_TTL: (Duration, Duration) =
     (Duration::from_secs(10), Duration::from_secs(24 * 3600));

@@ -58,6 +58,7 @@ pub fn documented() -> Vec<Limit> {
         READER_LEASES "The same, for one that may only read keys"
         UNPRIVILEGED_QUERIES "Prepared queries, for a caller that may write neither queries nor sessions"
         UNPRIVILEGED_WAITERS "Blocking queries and streams of all callers that may read nothing, per agent"
+        SESSION_DEFINITION "Definition of a session"
         SESSION_TTL "Session TTL"
         LOCK_DELAY_MIN "Minimum lock delay"
         LOCK_DELAY_MAX "Maximum lock delay"

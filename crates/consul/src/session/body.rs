@@ -21,6 +21,12 @@ const TYPE: &str = "struct { LockDelay interface {}; *structs.Alias }";
 /// Decodes a session, which has no id yet. The defaults are this agent's node, its presence check,
 /// a lock-delay of 15 s, and no TTL. Unknown fields are ignored, as in Consul.
 pub fn decode(body: &[u8], node: &str, ttl_min: Duration) -> Result<SessionDef> {
+    if body.len() > limits::SESSION_DEFINITION {
+        let max = limits::SESSION_DEFINITION;
+        return Err(ConsulError::bad(format!(
+            "Session definition is too large: at most {max} bytes"
+        )));
+    }
     // Only this endpoint accepts an empty body as an empty object.
     let body = if body.is_empty() { b"{}" } else { body };
     let mut fields = decode::object_of_type(body, "", TYPE)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use remora_model::limits;
 use remora_state::{Command, Key, KvCommand};
 
 use super::{Api, TestResponse, check};
@@ -264,4 +265,16 @@ async fn creating_or_ending_a_session_wakes_blocking_queries() {
     api.put(&format!("/v1/session/destroy/{first}"), "").await;
     let woken = timeout(Duration::from_secs(1), waiting).await.expect("at once").unwrap();
     assert_eq!((woken.body.as_str(), woken.index() > index), ("[]", true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_definition_of_a_session_has_a_limit() {
+    let api = Api::with_presence().await;
+    for (length, expected) in
+        [(limits::SESSION_DEFINITION, 200), (limits::SESSION_DEFINITION + 1, 400)]
+    {
+        let name = "n".repeat(length - r#"{"Name":""}"#.len());
+        let body = json!({ "Name": name }).to_string();
+        assert_eq!(api.put("/v1/session/create", body).await.status, expected);
+    }
 }
