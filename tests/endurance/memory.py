@@ -435,7 +435,7 @@ def cells():
         rows[f"quota/restore-over/{percent}"] = (check_restore_over_data, percent)
         for size, cores in ((256, 2), (384, 2), (256, 16), (384, 16), (1024, 16), (576, 64)):
             name = f"quota/restore-over/{percent}/rlimit-{size}/cores-{cores}"
-            rows[name] = (check_restore_over_data, percent, size * MIB, workers)
+            rows[name] = (check_restore_over_data, percent, size * MIB, cores)
     for cores in (2, 16):
         rows[f"data-limit/restores/cores-{cores}"] = (check_repeated_restores, cores)
         rows[f"data-limit/changing-sizes/cores-{cores}"] = (check_changing_sizes, cores)
