@@ -319,7 +319,9 @@ impl Upstream {
             levels.flat_map(LocalitySet::members).any(|one| !one.target.health.is_out(now));
         if !has_fallback && is_at_ejection_limit(level, target, now, limit) {
             // After an outage of all instances, the ejected ones may be those that work again.
-            level.members().for_each(|member| member.target.health.hasten_trial(now));
+            if level.members().all(|member| member.target.health.has_failed()) {
+                level.members().for_each(|member| member.target.health.hasten_trial(now));
+            }
             return;
         }
         let Some(period) = target.health.eject(now) else { return };

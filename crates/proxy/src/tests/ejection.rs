@@ -150,18 +150,25 @@ async fn a_tcp_instance_that_reads_before_it_closes_has_no_error() {
 }
 
 #[tokio::test]
-async fn an_ejected_instance_is_tried_soon_only_while_its_peer_fails_too() {
-    let scene = Scene::new(http_config(), (Http1, Http1), EQUAL).await;
-    let upstream = scene.harness.proxy.configured_upstream(0);
-    let [ejected, peer] = &upstream.targets()[..] else { panic!("two instances") };
-    for _ in 0..10 {
-        ejected.health.begin(upstream.now());
-        upstream.record_unreachable(ejected, "connection refused");
+async fn ejected_instances_are_tried_soon_only_while_all_others_fail_too() {
+    let harness = Harness::of(http_config()).await;
+    for id in ["a", "b", "c", "d"] {
+        harness.register(id, "127.0.0.1", reserve_port().unwrap().port(), 1).await;
     }
-    let is_tried_soon = || ejected.health.accepts(upstream.now() + Duration::from_secs(1), true);
-    for _ in 0..ERRORS {
-        assert!(!is_tried_soon());
-        upstream.record_outcome(peer, crate::policy::Outcome::Bad);
+    harness.wait_for_instances(4).await;
+    let upstream = harness.proxy.configured_upstream(0);
+    let targets = upstream.targets();
+    let (ejected, others) = targets.split_at(2);
+    for target in ejected.iter().cycle().take(20) {
+        target.health.begin(upstream.now());
+        upstream.record_unreachable(target, "connection refused");
     }
-    assert!(is_tried_soon() && !peer.health.is_ejected());
+    let tried_soon = || {
+        let soon = upstream.now() + Duration::from_secs(1);
+        ejected.iter().filter(|target| target.health.accepts(soon, true)).count()
+    };
+    for (failing, expected) in others.iter().zip([0, 2]) {
+        (0..ERRORS).for_each(|_| upstream.record_outcome(failing, crate::policy::Outcome::Bad));
+        assert_eq!(tried_soon(), expected);
+    }
 }
