@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::{SerializeMap as _, SerializeStruct};
 use serde::{Serialize, Serializer};
 
+use remora_access::{Level, Resource};
 use remora_go::duration;
 use remora_model::{
     CheckDef, CheckKind, Health, Index, ServiceDef, SortedMap, Source, TaggedAddress, Weights,
@@ -300,7 +301,14 @@ impl<'a> CheckJson<'a> {
 
     /// Shows credentials if the caller may write the check, as a program that runs external checks may.
     pub fn for_caller(self, acl_filter: &AclFilter<'_>) -> Self {
-        CheckJson { is_redacted: self.is_redacted && !acl_filter.may_write_check(self.row), ..self }
+        let may_write =
+            |resource, name| acl_filter.authorizer.check_rule(resource, name, Level::Write).is_ok();
+        // A transaction may have removed the instance, and its node's writer must not take its place.
+        let is_writer = || match self.row.def.service_id {
+            Some(_) => self.instance.is_some_and(|def| may_write(Resource::Service, &*def.name)),
+            None => may_write(Resource::Node, self.node),
+        };
+        CheckJson { is_redacted: self.is_redacted && !is_writer(), ..self }
     }
 
     /// Returns a check for the agent's own list.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use remora_access::{Authorizer, Caller, RequiredPermission, Resource};
 use remora_model::KeyRange;
-use remora_state::{CheckKey, CheckRow, InstanceRow, SessionRow, State};
+use remora_state::{CheckRow, InstanceRow, SessionRow, State};
 
 use super::error::ConsulError;
 
@@ -85,10 +85,6 @@ impl<'a> AclFilter<'a> {
     /// sufficient to see its checks.
     pub fn own_check(&self, row: &CheckRow) -> bool {
         self.note(self.state.is_own_check_visible(&self.authorizer, row))
-    }
-
-    pub fn may_write_check(&self, row: &CheckRow) -> bool {
-        self.state.permits_check(&self.authorizer, &CheckKey::new(&row.node, &row.def.id)).is_ok()
     }
 
     pub fn session(&self, row: &SessionRow) -> bool {

@@ -591,6 +591,11 @@ async fn only_a_writer_of_an_external_check_sees_its_credentials() {
             assert!(text.contains("http://public/"), "{path}: {text}");
         }
     }
+    const OF_NODE: &str = "00000004-2222-3333-4444-555555555555";
+    token(&api, OF_NODE, &format!(r#"{reads} node "x" {{ policy = "write" }}"#)).await;
+    let deletion = json!([gets[0], {"Node": {"Verb": "delete", "Node": {"Node": "x"}}}]);
+    let (status, text) = ask(&api, "PUT", "/v1/txn", OF_NODE, &deletion.to_string()).await;
+    assert_eq!((status, text.contains("CheckID"), text.contains("secret-")), (200, true, false));
 }
 
 #[tokio::test(start_paused = true)]
