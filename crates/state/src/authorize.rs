@@ -69,6 +69,10 @@ impl State {
     /// those alone, or a refusal would reveal the size of hidden keys.
     pub fn readable_parts(&self, caller: &Caller, range: &KeyRange) -> Vec<KeyRange> {
         let Ok(rights) = self.authorizer(caller) else { return Vec::new() };
+        // A split visits all of the caller's rules.
+        if rights.may(RequiredPermission::Read(range)).is_ok() {
+            return vec![range.clone()];
+        }
         let mut parts = rights.split_keys(range);
         parts.retain(|part| may_read_start(&rights, part));
         parts
