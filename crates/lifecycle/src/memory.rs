@@ -239,7 +239,7 @@ impl MemoryBudget {
 
     /// Returns how many worker threads the runtime gets.
     pub fn worker_threads(&self) -> usize {
-        limit::worker_threads(self.limit())
+        limit::worker_threads(self.limit() as u64, limit::cores()) as usize
     }
 
     /// Returns what this agent can hold as a server.

@@ -17,9 +17,9 @@ const COVERED_WORKERS: u64 = 16;
 const RESERVED_PER_WORKER: u64 = 4 << 20;
 /// The allocator keeps up to 8 MiB of partly used pages for each thread, which no other thread can use
 /// or free. With one worker per core, a large host would fill a small container with those.
-const MEMORY_PER_WORKER: usize = 64 << 20;
+const MEMORY_PER_WORKER: u64 = 64 << 20;
 /// With two, one long request does not hold up the heartbeats.
-const MIN_WORKERS: usize = 2;
+const MIN_WORKERS: u64 = 2;
 
 /// Returns the least of `RLIMIT_DATA`, the limits of the cgroups and the machine's memory.
 pub(super) fn read_limit() -> usize {
@@ -28,25 +28,26 @@ pub(super) fn read_limit() -> usize {
     let read = |file: &PathBuf| parse_limit(&read_to_string(file).ok()?);
     let machine = parse_size(&read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
     let data_limit = getrlimit(Resource::Data).current;
-    let data_limit = data_limit.map(|limit| within_data_limit(limit, cores() as u64));
+    let data_limit = data_limit.map(|limit| within_data_limit(limit, cores()));
     let limits = files.iter().filter_map(read).chain(data_limit);
     let least = limits.fold(machine.unwrap_or(DEFAULT), u64::min);
     usize::try_from(least).unwrap_or(usize::MAX)
 }
 
 /// Returns the number of worker threads for a process with this much memory.
-pub(super) fn worker_threads(limit: usize) -> usize {
-    cores().min((limit / MEMORY_PER_WORKER).max(MIN_WORKERS))
+pub(super) fn worker_threads(limit: u64, cores: u64) -> u64 {
+    cores.min((limit / MEMORY_PER_WORKER).max(MIN_WORKERS))
 }
 
 /// Returns the number of cores, for which tokio's own variable can stand in.
-fn cores() -> usize {
+pub(super) fn cores() -> u64 {
     let configured = env::var("TOKIO_WORKER_THREADS").ok().and_then(|text| text.parse().ok());
-    configured.or_else(|| thread::available_parallelism().ok()).map_or(1, NonZero::get)
+    configured.or_else(|| thread::available_parallelism().ok()).map_or(1, NonZero::get) as u64
 }
 
 /// Returns the resident memory that fits into this `RLIMIT_DATA`.
-fn within_data_limit(limit: u64, workers: u64) -> u64 {
+fn within_data_limit(limit: u64, cores: u64) -> u64 {
+    let workers = worker_threads(limit, cores);
     let reserved = RESERVED + workers.saturating_sub(COVERED_WORKERS) * RESERVED_PER_WORKER;
     // A small agent has also reserved less.
     limit - reserved.min(limit / 2)
@@ -98,10 +99,16 @@ mod tests {
     #[test]
     fn a_data_limit_leaves_room_for_reserved_memory() {
         let usable =
-            |workers| [64, 256, 384, 1024].map(|it| within_data_limit(it << 20, workers) >> 20);
-        assert_eq!(usable(2), [32, 128, 256, 896]);
+            |cores| [64, 256, 1024, 2048].map(|it| within_data_limit(it << 20, cores) >> 20);
+        assert_eq!(usable(2), [32, 128, 896, 1920]);
         assert_eq!(usable(16), usable(2));
-        assert_eq!(usable(64), [32, 128, 192, 704]);
+        assert_eq!(usable(64), [32, 128, 896, 1856]);
+    }
+
+    #[test]
+    fn only_a_small_limit_leaves_cores_without_a_worker() {
+        let workers = |cores| [32, 256, 1024, 65_536].map(|it| worker_threads(it << 20, cores));
+        assert_eq!([1, 2, 64].map(workers), [[1; 4], [2; 4], [2, 4, 16, 64]]);
     }
 
     #[test]
