@@ -10,7 +10,9 @@ use remora_access::{
 use remora_admin_api::{RestoreSummary, RestoredKeys};
 use remora_cluster::{AuthenticatedCaller, Cluster, RestoreOptions};
 use remora_model::{AclId, KeyRange, LeaseId, NodeId, QueryId, limits};
-use remora_state::{Command, Put, QueryDef, QueryTarget, QueryTemplate, Safeguards, State};
+use remora_state::{
+    Command, KvCommand, Put, QueryDef, QueryTarget, QueryTemplate, Safeguards, State,
+};
 
 use super::upload::{Extent, Transition};
 use super::{differences, keys, preview};
@@ -158,4 +160,26 @@ async fn keys_are_written_in_bounded_transactions_that_keep_a_concurrent_write()
     let state = cluster.snapshot();
     let differs = |name: &&String| state.key(name.as_bytes()).unwrap().value[0] != 1;
     assert_eq!(Vec::from_iter(names.iter().filter(differs)), ["007"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_of_keys_leaves_the_holders_of_a_semaphore() {
+    /// Consul's `SemaphoreFlagValue`.
+    const FLAGS: u64 = 0xe0f6_9a2b_aa41_4de0;
+    let cluster = solo();
+    let write = |value: &'static str| {
+        let (key, holders) = ("jobs/.lock".into(), value.into());
+        cluster.overtake(Command::Kv(KvCommand::Set {
+            key,
+            value: holders,
+            flags: FLAGS,
+            cas: None,
+        }));
+        cluster.overtake(put("jobs/color", value.as_bytes(), 0));
+    };
+    write("old");
+    let backup = cluster.snapshot();
+    write("new");
+    let changes = differences::keys(&transition(&cluster, &backup, Some("jobs/")), Some("jobs/"));
+    assert_eq!(Vec::from_iter(changes.keys()), ["jobs/color"]);
 }

@@ -226,6 +226,24 @@ async fn the_key_transfer_outlasts_a_break_of_the_link_but_not_its_source() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn breaks_during_the_key_transfer_do_not_delay_the_catalog_ever_longer() {
+    let (world, network) = World::with_test_network();
+    let servers = world.servers(1).await;
+    let source = &servers[0];
+    put_large_keys(source, 32).await;
+    let edge = start_on_slow_links(&world, &network, &servers, source).await;
+    for number in 0..8 {
+        network.cut_both_ways(source.name(), "e1");
+        sleep(Duration::from_secs(3)).await;
+        network.heal();
+        let service = format!("db{number}");
+        register(source, &service).await;
+        sleep(Duration::from_secs(3)).await;
+        assert!(lists(&edge, &service) && !edge.has("large/0"), "{number}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_snapshot_of_a_former_source_is_continued_at_the_current_one() {
     let (world, network) = World::with_test_network();
     let servers = world.servers(3).await;
