@@ -8,13 +8,14 @@ import random
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 
 from harness.server import HTTP_PORT
 from harness.wait import require
 
 from .cluster import DEADLINE, wait_until
-from .memory_limit import AMPLE, KIB, MIB, SERVER
+from .memory_limit import AMPLE, KIB, MIB, SERVER, read_anonymous_memory
 from .memory_load import encode, random_text, require_reads
 from .memory_quota import ROWS, VALUES, count_rows, start_three, try_restore
 from .memory_tables import (
@@ -30,6 +31,7 @@ from .memory_tables import (
 
 READERS = 16
 READS = 8
+WATCHERS = 1500
 INSTANCES = 24_000
 CATALOG_READS = [
     "/v1/catalog/service/web?pretty",
@@ -212,6 +214,48 @@ def check_restore_beside_busy_servers(cluster, cores):
         require(count_rows(server) == count_rows(idle), f"{server.name} has other keys")
 
 
+def check_restore_beside_full_server(cluster):
+    """The server that receives the restore has room for it, but the connections of another have taken that."""
+    idle, busy, _ = start_three(cluster, 3 * [SERVER])
+    backup, expected = save_full_store(idle, SERVER)
+    delete_and_compact(idle)
+    grow_to(Filler(idle, VALUES), 20, MIB)
+    with contextlib.ExitStack() as watches:
+        for number in range(WATCHERS):
+            watch = watches.enter_context(contextlib.closing(busy.connect()))
+            requests = ({"create_request": {"key": encode(f"{number}/{it}")}} for it in range(20))
+            watch.request("POST", "/v3/watch", "".join(map(json.dumps, requests)))
+            watch.getresponse()
+        wait_until("the idle server has room", lambda: read_anonymous_memory(idle) < SERVER // 4)
+        taken = read_anonymous_memory(busy)
+        require(taken > SERVER // 3, f"the clients take too little memory for this cell: {taken}")
+        for flags in (["--dry-run"], []):
+            require(not try_restore(idle, backup, *flags), f"the busy server was not measured: {flags}")
+    require(try_restore(idle, backup, "--keys-only"), "the refusal's way does not work")
+    require(count_rows(busy)[0] == expected, "keys are missing after the restore")
+
+
+def put_repeated(value, number):
+    pairs = ({"key": encode(f"k/{number}/{row}"), "value": value} for row in range(ROWS))
+    return etcd("kv/txn", success=[{"request_put": pair} for pair in pairs])
+
+
+def check_previews_of_repeated_values(cluster):
+    """The whole backup is smaller than one piece of a random one, and two dry runs unpack it at once."""
+    size = 2 * SERVER
+    server = cluster.start_server(size)
+    backup = str(cluster.directory / "backup")
+    for is_saved in (True, False):
+        delete_and_compact(server)
+        create = partial(put_repeated, encode(random_text(4000)))
+        grow_to(Filler(server, replace(VALUES, create=create)), 90, 2 * MIB)
+        require(not is_saved or server.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
+    with ThreadPoolExecutor(2) as pool:
+        verdicts = list(pool.map(lambda _: try_restore(server, backup, "--dry-run"), range(2)))
+    cluster.remarks.append(f"verdicts {verdicts}")
+    require_reads(server)
+
+
 def check_commands_beside_server(cluster):
     """The commands share the server's limit, as with `kubectl exec`, and use pipes."""
     server = cluster.start_server()
@@ -261,6 +305,9 @@ def check_update_of_small_server(cluster):
         watch.close()
     session = wait_until("it creates a session", lambda: small.must("PUT", "/v1/session/create", {"Node": "s1"}))
     require(small.call("GET", "/v1/snapshot?stale").status >= 500, "it saves its frozen state")
+    for command in ("save", "restore"):
+        error = small.cli("snapshot", command, backup).stderr
+        require("use another server" in error, f"{command} blames something else: {error}")
     for number in range(2):
         wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
         large.must("PUT", "/v1/agent/service/register", {"Name": "web", "Port": number + 1})

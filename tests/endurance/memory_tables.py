@@ -202,7 +202,7 @@ def list_tables():
             lambda _, created: etcd("lease/revoke", ID=created["ID"]),
             etcd("lease/leases"),
         ),
-        "sessions/large": sessions(Name=text * 100),
+        "sessions/large": sessions(Name=text * 10),
         "sessions/tiny": sessions(TTL="24h"),
         "nodes/large": catalog("catalog/nodes", NodeMeta=meta),
         "nodes/tiny": catalog_txn("Node", TXN_OPS, lambda name: NODE | {"Node": name}),

@@ -18,6 +18,7 @@ use remora_state::{Command, CommandRejected, ImportRejected};
 
 use super::cluster::acl::enable_acls;
 use super::cluster::{ApiError, Result};
+use super::snapshot::upload::check_room;
 use super::snapshot::{Limiter, admit};
 use super::{AdminState, JSON, build_response};
 
@@ -104,17 +105,24 @@ async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>> {
             _ => ApiError::Request(error.to_string()),
         })?;
         len += piece.len() as u64;
-        // The excess is read too, or the client would lose the response.
-        if len <= max {
-            rest.extend_from_slice(&piece);
+        rest.extend_from_slice(&piece);
+        let fits = if len > max {
+            let text = format!("an import has at most {max} bytes after compression");
+            Err(ApiError::Other(StatusCode::PAYLOAD_TOO_LARGE, text))
+        } else if rest.len() >= limits::RESTORE_CHUNK {
+            check_room(rest.len())
+        } else {
+            Ok(())
+        };
+        if let Err(refusal) = fits {
+            drop(data);
+            // A client that is still sending would lose the response.
+            while pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
+            return Err(refusal);
         }
         while rest.len() >= limits::RESTORE_CHUNK {
             data.push(Bytes::copy_from_slice(rest.drain(..limits::RESTORE_CHUNK).as_slice()));
         }
-    }
-    if len > max {
-        let text = format!("an import has at most {max} bytes after compression");
-        return Err(ApiError::Other(StatusCode::PAYLOAD_TOO_LARGE, text));
     }
     data.extend((!rest.is_empty()).then(|| rest.into()));
     Ok(data)

@@ -26,7 +26,8 @@ const STARTUP_LEADER_WAIT: Duration = Duration::from_secs(20);
 /// etcd's text for this error.
 const NO_LEADER: &str = "etcdserver: request timed out";
 
-const STOPPED_APPLYING: &str = "this server lacks the memory or the disk to follow the others";
+pub(crate) const STOPPED_APPLYING: &str =
+    "this server lacks the memory or the disk to follow the others";
 
 const IN_PROGRESS: &str = "still in progress";
 

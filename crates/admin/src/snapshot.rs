@@ -7,7 +7,7 @@ pub(super) mod keys;
 pub(super) mod preview;
 #[cfg(test)]
 mod tests;
-mod upload;
+pub(super) mod upload;
 
 use std::sync::Arc;
 
@@ -28,6 +28,7 @@ use remora_http::{BodyError, pieces};
 use remora_model::limits;
 
 use super::cluster::{ApiError, Result};
+use super::probes::STOPPED_APPLYING;
 use super::{AdminParts, AdminState, build_response, json};
 
 /// Limit of snapshots that one agent receives at the same time.
@@ -52,7 +53,7 @@ pub async fn save(
     Extension(requester): Extension<AuthenticatedCaller>,
     Query(params): Query<SaveParams>,
 ) -> Result<Response> {
-    parts.cluster.require_server()?;
+    require_current_state(&parts)?;
     let backup = parts.cluster.back_up(&requester).await;
     let backup = backup
         .map_err(|error| ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
@@ -113,9 +114,19 @@ fn status_of(error: &RestoreError) -> StatusCode {
     }
 }
 
-/// Acquires a permit for a restore. Fails if too many are in flight, or if this agent is
-/// not a server: only servers have the whole state.
-pub(super) fn admit(parts: &AdminParts, limiter: Arc<Semaphore>) -> Result<OwnedSemaphorePermit> {
+/// Fails unless this agent has the whole state. A server that has stopped applying would wait for it in
+/// vain, and then blame the leader.
+fn require_current_state(parts: &AdminParts) -> Result<()> {
     parts.cluster.require_server()?;
+    if parts.cluster.has_deputy() {
+        let why = format!("{STOPPED_APPLYING}: use another server");
+        return Err(ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, why));
+    }
+    Ok(())
+}
+
+/// Acquires a permit for a restore. Fails if too many are in flight.
+pub(super) fn admit(parts: &AdminParts, limiter: Arc<Semaphore>) -> Result<OwnedSemaphorePermit> {
+    require_current_state(parts)?;
     limiter.try_acquire_owned().map_err(|_| ApiError::TooManySnapshots)
 }

@@ -39,7 +39,7 @@ pub use handle::client_forwarding::ServerConnection;
 pub use handle::etcd_trailer::{TrailerStripper, padding};
 pub use handle::import::{ImportError, ImportOptions};
 pub use handle::probe::ProbeResult;
-pub use handle::restore::{RestoreError, RestoreOptions, Restored};
+pub use handle::restore::{RestoreError, RestoreOptions, Restored, decode_within_memory};
 pub use handle::rotation::UnmovedAgent;
 pub use handle::survey::Respondent;
 pub use handle::unprivileged::TooManyWaiters;

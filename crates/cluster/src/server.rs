@@ -25,6 +25,7 @@ pub mod propagation;
 mod refused_joins;
 pub mod removed;
 mod requests;
+pub mod restore_room;
 pub mod rolling_update;
 pub mod rotation;
 pub mod shutdown;

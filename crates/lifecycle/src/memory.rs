@@ -286,17 +286,8 @@ impl MemoryBudget {
     /// progress. The pools only keep kinds of use from starving each other: this is the one account that
     /// covers them all, and also the state, its copies, the caches and fragmentation.
     pub fn has_room_for(&self, bytes: usize) -> bool {
-        self.stays_below(shares::PRESSURE_FULL, bytes + self.totals.staged.load(Relaxed))
-    }
-
-    /// Like [`MemoryBudget::has_room_for`], for the data of that restore itself. It may also take the
-    /// memory in which all else is refused.
-    pub fn has_room_to_restore(&self, bytes: u64) -> bool {
-        self.stays_below(shares::PRESSURE_CRITICAL, bytes as usize)
-    }
-
-    fn stays_below(&self, share: shares::Share, bytes: usize) -> bool {
-        let fits = |resident: usize| resident + bytes < share.of(self.limit());
+        let bytes = bytes + self.totals.staged.load(Relaxed);
+        let fits = |resident: usize| resident + bytes < shares::PRESSURE_FULL.of(self.limit());
         self.sample();
         fits(self.resident()) || fits(0) && fits(self.sample_exactly())
     }
@@ -491,8 +482,6 @@ mod tests {
         assert!(budget.has_room_for(LIMIT / 2));
         budget.record_state(LIMIT as u64 / 2, LIMIT as u64 / 2);
         assert!(!budget.has_room_for(LIMIT / 2) && budget.has_room_for(LIMIT / 4));
-        assert!(budget.has_room_to_restore(LIMIT as u64 / 8 * 7));
-        assert!(!budget.has_room_to_restore(LIMIT as u64 / 16 * 15));
     }
 
     #[test]

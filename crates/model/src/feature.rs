@@ -113,6 +113,8 @@ pub enum Feature {
     DeniedServices,
     /// `AclCommand::BeginImport`.
     LastImport,
+    /// `PeerRequest::MeasureMemory`.
+    RestoreRoom,
 }
 
 impl Feature {
@@ -140,7 +142,8 @@ impl Feature {
             LinkRights | MajorityQuota | Rotation | NodeGuard | ExcludeName | NamedTokens
             | ReturningServers | Surveys | BackupTime => 8,
             RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup
-            | EndedApps | TakenAddress | LeaderPermissions | DeniedServices | LastImport => 9,
+            | EndedApps | TakenAddress | LeaderPermissions | DeniedServices | LastImport
+            | RestoreRoom => 9,
         }
     }
 }

@@ -7,18 +7,20 @@ use axum::body::Body;
 use futures::StreamExt as _;
 use http::StatusCode;
 
-use remora_cluster::{Consistency, RestoreOptions, TrailerStripper, unpack_upload};
+use remora_cluster::{
+    Consistency, RestoreOptions, TrailerStripper, decode_within_memory, unpack_upload,
+};
 use remora_http::pieces;
 use remora_lifecycle::memory::{self, Class};
 use remora_lifecycle::run_blocking;
 use remora_model::limits;
-use remora_state::{BackupReader, KEY_DELETION, Safeguards, State};
+use remora_state::{BackupError, BackupReader, KEY_DELETION, Safeguards, State};
 
 use super::differences::differing_keys;
 use crate::AdminParts;
 use crate::cluster::{ApiError, Result};
 
-/// The bytes of a backup that are decoded between two samples of the memory.
+/// The bytes of a backup that are handed to a blocking thread at once.
 const BATCH: usize = 256 * 1024;
 
 /// What is taken from a backup.
@@ -61,18 +63,22 @@ impl Transition {
         extent: Extent,
         work: impl FnOnce(Transition) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let reader = match extent {
-            Extent::All(_) => parts.cluster.restore_reader(),
-            Extent::Keys(_) => BackupReader::for_file(&parts.cluster.snapshot(), 0),
+        let reader = match &extent {
+            Extent::All(_) => parts.cluster.restore_reader().await,
+            Extent::Keys(prefix) => BackupReader::for_file(&parts.cluster.snapshot(), 0)
+                .only_keys_with_prefix(prefix.clone().into()),
         };
         let backup = read_backup(body, reader).await?;
         let before = parts.cluster.read(Consistency::Linearizable).await?;
         let safeguards = parts.cluster.safeguards();
         let result = run_blocking(move || {
             // The keys that are changed in a copy of the state. Large reads yield to that.
+            let all = before.key_count().max(backup.key_count());
             let changes = match &extent {
-                Extent::All(_) => before.key_count().max(backup.key_count()),
-                Extent::Keys(prefix) => differing_keys(&before, &backup, Some(prefix)).count(),
+                Extent::All(_) => all,
+                Extent::Keys(prefix) => {
+                    differing_keys(&before, &backup, Some(prefix)).take(all).count()
+                }
             };
             let pool = Class::LargeResponses.pool();
             let _reservation = pool.reserve(changes * KEY_DELETION as usize);
@@ -110,19 +116,24 @@ async fn read_backup(body: Body, mut reader: BackupReader) -> Result<State> {
     Ok(decode(reader, gathered).await?.finish().map_err(invalid)?.1)
 }
 
-/// Fails once the memory is needed elsewhere, by clients or by a restore that has begun meanwhile.
 async fn decode(mut reader: BackupReader, bytes: Vec<u8>) -> Result<BackupReader> {
-    let decoded = run_blocking(move || reader.push(&bytes).map(|()| reader)).await;
-    let reader = decoded.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(invalid)?;
-    check_room(0)?;
-    Ok(reader)
+    let decoded = run_blocking(move || decode_within_memory(&mut reader, &bytes).map(|()| reader));
+    decoded.await.map_err(|error| ApiError::Failed(error.to_string()))?.map_err(refusal)
 }
 
-fn check_room(bytes: usize) -> Result<()> {
-    if memory::budget().has_room_for(bytes) {
-        return Ok(());
+/// Fails unless this server can take this much more memory for an upload.
+pub(crate) fn check_room(bytes: usize) -> Result<()> {
+    memory::budget()
+        .has_room_for(bytes)
+        .then_some(())
+        .ok_or_else(|| refusal(BackupError::NoRoomToRead))
+}
+
+fn refusal(error: BackupError) -> ApiError {
+    match error {
+        BackupError::NoRoomToRead => {
+            ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
+        }
+        error => invalid(error),
     }
-    let why = "this server has too little memory to hold the backup beside its data and clients: use \
-               another server, or one with more memory";
-    Err(ApiError::Other(StatusCode::INSUFFICIENT_STORAGE, why.to_owned()))
 }

@@ -10,6 +10,7 @@ use remora_state::{
     ImportRejected, ImportSummary, Outcome, Replacement, ReplacementSource, Safeguards, State,
 };
 
+use super::restore::decode_within_memory;
 use super::staged_upload::{StagedUpload, staging_failure};
 use super::{Cluster, Consistency};
 use crate::membership::login::AuthenticatedCaller;
@@ -50,7 +51,9 @@ pub struct ImportOptions {
 impl From<BackupError> for ImportError {
     fn from(error: BackupError) -> ImportError {
         match error {
-            BackupError::OverCapacity(_) => ImportRejected::Invalid(error.to_string()).into(),
+            BackupError::OverCapacity(_) | BackupError::NoRoom | BackupError::NoRoomToRead => {
+                ImportRejected::Invalid(error.to_string()).into()
+            }
             error => ImportError::Encoding(error),
         }
     }
@@ -74,6 +77,7 @@ impl Cluster {
         data: &[Bytes],
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
+        let taken = self.memory_taken(data.iter().map(|it| it.len() as u64).sum()).await;
         self.read(Consistency::Linearizable).await?;
         let state = self.snapshot();
         if !state.supports(Feature::EtcdImport) {
@@ -87,7 +91,8 @@ impl Cluster {
         };
         let data = data.to_vec();
         let preview = move || {
-            Ok(state.preview_import(&decode(&data, &state)?, options.force, &safeguards, access)?)
+            let imported = decode(&data, BackupReader::for_upload(&state, taken))?;
+            Ok(state.preview_import(&imported, options.force, &safeguards, access)?)
         };
         run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
     }
@@ -163,8 +168,7 @@ impl Cluster {
     }
 }
 
-fn decode(data: &[Bytes], target: &State) -> Result<State, BackupError> {
-    let mut reader = BackupReader::for_file(target, data.iter().map(|it| it.len() as u64).sum());
-    data.iter().try_for_each(|piece| reader.push(piece))?;
+fn decode(data: &[Bytes], mut reader: BackupReader) -> Result<State, BackupError> {
+    data.iter().try_for_each(|piece| decode_within_memory(&mut reader, piece))?;
     reader.finish().map(|(_, state)| state)
 }

@@ -18,6 +18,7 @@ use super::staged_upload::{StagedUpload, staging_failure};
 use super::{Cluster, Consistency};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::ProposeError;
+use crate::server::restore_room;
 
 /// The reason why a backup was not restored. Only an unknown outcome may have changed anything.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -85,6 +86,23 @@ pub struct Restored {
     pub keys: u64,
 }
 
+/// Decodes a piece of a backup into this server's memory. Fails once that memory is needed elsewhere: by
+/// clients, by another preview, or by a restore that has begun meanwhile.
+pub fn decode_within_memory(reader: &mut BackupReader, piece: &[u8]) -> Result<(), BackupError> {
+    /// Repeated values compress so well that even this can unpack to 8 MiB.
+    const SLICE: usize = 256;
+    /// The growth of the data between two samples of the memory.
+    const STEP: u64 = 1 << 20;
+    for slice in piece.chunks(SLICE) {
+        let steps = reader.footprint() / STEP;
+        reader.push(slice)?;
+        if reader.footprint() / STEP > steps && !memory::budget().has_room_for(0) {
+            return Err(BackupError::NoRoomToRead);
+        }
+    }
+    Ok(())
+}
+
 /// A restore in progress, which takes pieces of any length. It buffers no more than one piece of
 /// the log.
 struct RestoreSession<'a> {
@@ -145,8 +163,19 @@ impl Cluster {
 
     /// Returns a reader that stops where a restore of everything would not fit, for both the restore and
     /// its dry run.
-    pub fn restore_reader(&self) -> BackupReader {
-        BackupReader::for_upload(&self.snapshot(), memory::budget().in_use())
+    pub async fn restore_reader(&self) -> BackupReader {
+        let taken = self.memory_taken(0).await;
+        BackupReader::for_upload(&self.snapshot(), taken)
+    }
+
+    /// Returns the memory that a restore finds taken on the fullest server. `buffered` is the part of
+    /// its file that this server holds outside of the state.
+    pub(super) async fn memory_taken(&self, buffered: u64) -> u64 {
+        let own = restore_room::measure(&self.snapshot()).saturating_sub(buffered);
+        match self.backend_slot.server() {
+            Some(server) => own.max(restore_room::measure_others(&server).await),
+            None => own,
+        }
     }
 
     /// Returns the result of a restore whose proposal failed, if it was committed nevertheless.
@@ -214,12 +243,8 @@ impl RestoreSession<'_> {
         let last = std::mem::take(&mut self.stripper).finish()?;
         self.gather(&last).await?;
         self.stage().await?;
-        // Clients may have taken memory during the upload. A smaller server says nothing about the others.
-        let budget = memory::budget();
-        let is_smaller = self.cluster.snapshot().is_below_majority(budget.server().two_states());
-        if !is_smaller && !budget.has_room_to_restore(self.reader.footprint()) {
-            return Err(BackupError::NoRoom.into());
-        }
+        // Clients may have taken memory during the upload.
+        self.measure_again().await?;
         let id = self.upload.id;
         let lineage = self.lineage;
         let allow_open = self.options.allow_open;
@@ -258,6 +283,12 @@ impl RestoreSession<'_> {
         self.stage().await
     }
 
+    /// Fails unless what was read so far fits into the memory that the servers have now.
+    async fn measure_again(&mut self) -> Result<(), BackupError> {
+        let taken = self.cluster.memory_taken(0).await;
+        self.reader.measure_again(&self.cluster.snapshot(), taken)
+    }
+
     async fn stage(&mut self) -> Result<(), RestoreError> {
         let bytes: Bytes = self.gathered.split().freeze();
         let is_first = self.upload.offset == 0;
@@ -265,19 +296,18 @@ impl RestoreSession<'_> {
             return if is_first { Err(BackupError::Short(0).into()) } else { Ok(()) };
         }
         if is_first {
-            self.reader = self.cluster.restore_reader().counting();
+            self.reader = self.cluster.restore_reader().await.counting();
         }
         // What is no backup, or does not fit, is rejected before it enters the log.
         let (mut reader, piece) = (std::mem::take(&mut self.reader), bytes.clone());
-        let state = self.cluster.snapshot();
-        let read = run_blocking(move || match reader.push(&piece) {
+        let read = run_blocking(move || (reader.push(&piece), reader)).await;
+        let (pushed, reader) = read.map_err(|error| CommandRejected::Restore(error.to_string()))?;
+        self.reader = reader;
+        match pushed {
             // The upload ends downloads of backups, which may have held an old state.
-            Err(BackupError::NoRoom) => {
-                reader.measure_again(&state, memory::budget().in_use()).map(|()| reader)
-            }
-            pushed => pushed.map(|()| reader),
-        });
-        self.reader = read.await.map_err(|error| CommandRejected::Restore(error.to_string()))??;
+            Err(BackupError::NoRoom) => self.measure_again().await?,
+            pushed => pushed?,
+        }
         if is_first && let Some(head) = self.reader.head() {
             self.options.check_revocations(&self.cluster.snapshot(), head.cluster)?;
         }

@@ -154,6 +154,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             RequestKind::Admin
             | RequestKind::AdoptAuthority
             | RequestKind::OpenSurvey
+            | RequestKind::MeasureMemory
             | RequestKind::CheckReachable
             | RequestKind::ReportChecksum,
         ) => caller == PeerKind::Server,
@@ -201,6 +202,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::ReportChecksum => "a checksum report",
         RequestKind::ReportProblems => "a report of problems",
         RequestKind::OpenSurvey => "a survey",
+        RequestKind::MeasureMemory => "a measurement of the memory",
         RequestKind::AnswerSurvey => "an answer to a survey",
         RequestKind::CheckPermissions => "a check of permissions",
         RequestKind::ReadHistory => "a read of past revisions",

@@ -251,6 +251,13 @@ pub fn check_permissions(permissions: Vec<WritePermission>, reach: Forwarding) -
     })
 }
 
+pub fn measure_memory() -> Call<u64> {
+    Call::new(PeerRequest::MeasureMemory, |response| match response {
+        PeerResponse::MemoryTaken(bytes) => Some(bytes),
+        _ => None,
+    })
+}
+
 /// The response is the login token.
 pub fn login(name: String, password: Secret) -> Call<Result<Secret, LoginError>> {
     Call::new(PeerRequest::Login { name, password }, |response| match response {

@@ -142,6 +142,8 @@ pub enum PeerRequest {
         permissions: Vec<WritePermission>,
         reach: Forwarding,
     },
+    /// Asks a server how much of its room for a restore is taken. Valid from `Feature::RestoreRoom` on.
+    MeasureMemory,
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -175,6 +177,7 @@ pub enum RequestKind {
     OpenSurvey,
     AnswerSurvey,
     CheckPermissions,
+    MeasureMemory,
 }
 
 /// Response to a [`PeerRequest`].
@@ -227,6 +230,8 @@ pub enum PeerResponse {
     Recorded,
     /// For each permission of the request, whether it holds.
     Permitted(Vec<bool>),
+    /// In bytes.
+    MemoryTaken(u64),
 }
 
 /// Result of comparing a join token with the one that a member has joined with.

@@ -97,6 +97,9 @@ impl Server {
                 PeerResponse::Recorded
             }
             PeerRequest::AdoptAuthority(bundle) => rotation::adopt(self, &bundle).await,
+            PeerRequest::MeasureMemory => {
+                PeerResponse::MemoryTaken(super::restore_room::measure(&self.replica.snapshot()))
+            }
             PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.
             PeerRequest::FollowKeys { .. }

@@ -411,7 +411,8 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
         may_forward: true,
     };
     let permissions = |reach| PeerRequest::CheckPermissions { permissions: Vec::new(), reach };
-    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 20] = [
+    let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 21] = [
+        ("memory", PeerRequest::MeasureMemory, &[RpcChannel::Control], &[PeerKind::Server]),
         ("permissions", permissions(Forwarding::Cluster), &[RpcChannel::Control], &KINDS[2..]),
         (
             "permissions at the leader",

@@ -15,7 +15,7 @@ use super::sections::Counted;
 use crate::State;
 use crate::capacity::{Bounds, MajorityCapacity};
 use crate::footprint::{KEY_DELETION, Usage};
-use crate::rows::Staging;
+use crate::rows::{Key, Staging};
 use crate::scope::SnapshotScope;
 
 const MAGIC: &[u8; 8] = b"rmrbkup\0";
@@ -87,6 +87,11 @@ pub enum BackupError {
          its history; or give the servers more memory"
     )]
     NoRoom,
+    #[error(
+        "this server has too little memory to hold the backup beside its data and clients: use \
+         another server, restore one --prefix at a time, or give it more memory"
+    )]
+    NoRoomToRead,
 }
 
 /// What a command reports about a backup that it has verified.
@@ -200,8 +205,7 @@ struct UploadLimits {
 impl UploadLimits {
     fn of(target: &State, in_use: u64) -> Option<UploadLimits> {
         let (bounds, usage) = (target.bounds()?, target.usage());
-        // The staged pieces are those of this upload, or of an abandoned one that it replaces.
-        let unaccounted = in_use.saturating_sub(usage.live() + usage.staged);
+        let unaccounted = in_use.saturating_sub(usage.live());
         Some(UploadLimits {
             max_len: bounds.staged(usage),
             room: bounds.restore_room(usage).saturating_sub(unaccounted),
@@ -264,22 +268,31 @@ impl BackupReader {
     }
 
     /// Returns a reader that also stops where the restore of the whole file into `target` would not fit.
-    /// `in_use` is the memory that a server's data and clients really take.
+    /// `in_use` is the memory that a server's data and clients really take, without a staged file.
     pub fn for_upload(target: &State, in_use: u64) -> BackupReader {
         let upload_limits = UploadLimits::of(target, in_use);
         BackupReader { upload_limits, ..BackupReader::for_file(target, 0) }
     }
 
-    /// After [`BackupError::NoRoom`], lets the reader continue if memory has been freed since its start.
+    /// Judges what was read so far by a new `in_use`. After [`BackupError::NoRoom`], the reader can then continue.
     pub fn measure_again(&mut self, target: &State, in_use: u64) -> Result<(), BackupError> {
         self.upload_limits = UploadLimits::of(target, in_use);
         self.push(&[])
     }
 
     /// Makes the reader count the rows instead of keeping them.
-    pub fn counting(mut self) -> BackupReader {
+    pub fn counting(self) -> BackupReader {
+        self.with_decoder(Decoder::counting)
+    }
+
+    /// Makes the reader drop the keys without this prefix, so that they take no memory.
+    pub fn only_keys_with_prefix(self, prefix: Key) -> BackupReader {
+        self.with_decoder(|decoder| decoder.only_keys_with_prefix(prefix))
+    }
+
+    fn with_decoder(mut self, change: impl FnOnce(Decoder) -> Decoder) -> BackupReader {
         let decoder = self.decoder.take().unwrap_or_else(|| Decoder::new(SnapshotScope::Server));
-        BackupReader { decoder: Some(decoder.counting()), ..self }
+        BackupReader { decoder: Some(change(decoder)), ..self }
     }
 
     /// Returns the memory that the data which was read so far takes in a restore.

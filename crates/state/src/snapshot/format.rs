@@ -36,6 +36,7 @@ use remora_model::{Revision, limits};
 
 use super::sections::{self, Counted, Tables};
 use crate::State;
+use crate::rows::Key;
 use crate::scope::SnapshotScope;
 
 pub const MAGIC: &[u8; 8] = b"rmrsnap\0";
@@ -250,8 +251,15 @@ impl Decoder {
         self
     }
 
+    /// Keeps only the live keys with this prefix, and all other tables.
+    pub(super) fn only_keys_with_prefix(mut self, prefix: Key) -> Decoder {
+        self.tables.key_prefix = prefix;
+        self.only_live()
+    }
+
     pub(super) fn counted(&self) -> Counted {
-        self.tables.counted.unwrap_or_default()
+        let counted = self.tables.counted.unwrap_or_default();
+        Counted { keys: counted.keys + self.tables.skipped_keys, ..counted }
     }
 
     /// Returns the size of what was read so far, as the limit counts it.

@@ -259,6 +259,9 @@ pub struct Tables {
     pub is_charged: bool,
     /// The keys of the state that this one will replace. Equal rows are shared with it.
     pub old_keys: Keys,
+    /// Keys without this prefix are only counted, in `skipped_keys`.
+    pub key_prefix: Key,
+    pub skipped_keys: u64,
     /// The values of those rows, which take no further memory.
     shared_bytes: u64,
 }
@@ -321,6 +324,10 @@ impl Tables {
                 state.index_agent(id);
             }),
             KEYS => each(rows, |(key, row): (Key, Arc<KeyRow>)| {
+                if !key.starts_with(&self.key_prefix) {
+                    self.skipped_keys += 1;
+                    return;
+                }
                 let shared = self.old_keys.get(&key).filter(|old| **old == row);
                 self.shared_bytes += shared.map_or(0, |old| old.value.len() as u64);
                 state.put_key(&key, Some(shared.unwrap_or(&row)));

@@ -265,3 +265,15 @@ fn a_snapshot_and_a_relocation_change_no_decision() {
         assert_eq!((state.usage(), state.quota()), (before.usage(), before.quota()));
     }
 }
+
+#[test]
+fn the_keys_outside_of_a_prefix_take_no_memory() {
+    let mut source = cluster(QUOTA, Settings::AUTO_QUOTA);
+    fill(&mut source, LARGE);
+    let (key, row) = source.state.keys_with_prefix(b"").last().unwrap();
+    let mut reader = crate::BackupReader::default().only_keys_with_prefix(key.clone());
+    reader.push(&backup(&source.state)).unwrap();
+    let (head, state) = reader.finish().unwrap();
+    assert_eq!(Vec::from_iter(state.keys_with_prefix(b"")), [(key, row)]);
+    assert!(head.keys > 1);
+}
