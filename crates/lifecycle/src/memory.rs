@@ -298,6 +298,12 @@ impl MemoryBudget {
         self.sample_exactly().saturating_sub(shares::IDLE_PROGRAM) as u64
     }
 
+    /// Returns what the data of a restore could take at the last sample. That includes the memory in
+    /// which all else is refused.
+    pub fn room_to_restore(&self) -> u64 {
+        shares::PRESSURE_CRITICAL.of(self.limit()).saturating_sub(self.resident()) as u64
+    }
+
     /// Returns whether an edge may connect to this agent, which has `open` connections from peers.
     pub fn admits_edge(&self, open: usize) -> bool {
         self.pressure() < Pressure::High

@@ -77,7 +77,7 @@ impl Cluster {
         data: &[Bytes],
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
-        let taken = self.memory_taken(data.iter().map(|it| it.len() as u64).sum()).await;
+        let taken = self.measure_servers(data.iter().map(|it| it.len() as u64).sum()).await.taken;
         self.read(Consistency::Linearizable).await?;
         let state = self.snapshot();
         if !state.supports(Feature::EtcdImport) {

@@ -18,6 +18,7 @@ use super::staged_upload::{StagedUpload, staging_failure};
 use super::{Cluster, Consistency};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::ProposeError;
+use crate::peer::messages::health::RestoreMemory;
 use crate::server::restore_room;
 
 /// The reason why a backup was not restored. Only an unknown outcome may have changed anything.
@@ -164,16 +165,20 @@ impl Cluster {
     /// Returns a reader that stops where a restore of everything would not fit, for both the restore and
     /// its dry run.
     pub async fn restore_reader(&self) -> BackupReader {
-        let taken = self.memory_taken(0).await;
+        let taken = self.measure_servers(0).await.taken;
         BackupReader::for_upload(&self.snapshot(), taken)
     }
 
-    /// Returns the memory that a restore finds taken on the fullest server. `buffered` is the part of
+    /// Returns the memory that a restore finds on the fullest server. `buffered` is the part of
     /// its file that this server holds outside of the state.
-    pub(super) async fn memory_taken(&self, buffered: u64) -> u64 {
-        let own = restore_room::measure(&self.snapshot()).saturating_sub(buffered);
+    pub(super) async fn measure_servers(&self, buffered: u64) -> RestoreMemory {
+        let RestoreMemory { taken, spare } = restore_room::measure(&self.snapshot());
+        let own = RestoreMemory {
+            taken: taken.saturating_sub(buffered),
+            spare: spare.saturating_add(buffered),
+        };
         match self.backend_slot.server() {
-            Some(server) => own.max(restore_room::measure_others(&server).await),
+            Some(server) => own.worse(restore_room::measure_others(&server).await),
             None => own,
         }
     }
@@ -244,7 +249,11 @@ impl RestoreSession<'_> {
         self.gather(&last).await?;
         self.stage().await?;
         // Clients may have taken memory during the upload.
-        self.measure_again().await?;
+        if self.upload.offset + self.reader.footprint()
+            >= self.cluster.measure_servers(0).await.spare
+        {
+            return Err(BackupError::NoRoom.into());
+        }
         let id = self.upload.id;
         let lineage = self.lineage;
         let allow_open = self.options.allow_open;
@@ -283,12 +292,6 @@ impl RestoreSession<'_> {
         self.stage().await
     }
 
-    /// Fails unless what was read so far fits into the memory that the servers have now.
-    async fn measure_again(&mut self) -> Result<(), BackupError> {
-        let taken = self.cluster.memory_taken(0).await;
-        self.reader.measure_again(&self.cluster.snapshot(), taken)
-    }
-
     async fn stage(&mut self) -> Result<(), RestoreError> {
         let bytes: Bytes = self.gathered.split().freeze();
         let is_first = self.upload.offset == 0;
@@ -305,7 +308,10 @@ impl RestoreSession<'_> {
         self.reader = reader;
         match pushed {
             // The upload ends downloads of backups, which may have held an old state.
-            Err(BackupError::NoRoom) => self.measure_again().await?,
+            Err(BackupError::NoRoom) => {
+                let taken = self.cluster.measure_servers(0).await.taken;
+                self.reader.measure_again(&self.cluster.snapshot(), taken)?;
+            }
             pushed => pushed?,
         }
         if is_first && let Some(head) = self.reader.head() {

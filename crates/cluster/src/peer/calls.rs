@@ -20,7 +20,7 @@ use super::messages::auth::{
 };
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
 use super::messages::denial::Denial;
-use super::messages::health::{Liveness, ServerReport};
+use super::messages::health::{Liveness, RestoreMemory, ServerReport};
 use super::messages::join::{AnyJoinRequest, JoinPreview, JoinRefusal, JoinResponse};
 use super::messages::{
     FollowedKeys, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
@@ -251,9 +251,9 @@ pub fn check_permissions(permissions: Vec<WritePermission>, reach: Forwarding) -
     })
 }
 
-pub fn measure_memory() -> Call<u64> {
+pub fn measure_memory() -> Call<RestoreMemory> {
     Call::new(PeerRequest::MeasureMemory, |response| match response {
-        PeerResponse::MemoryTaken(bytes) => Some(bytes),
+        PeerResponse::Memory(memory) => Some(memory),
         _ => None,
     })
 }

@@ -142,7 +142,7 @@ pub enum PeerRequest {
         permissions: Vec<WritePermission>,
         reach: Forwarding,
     },
-    /// Asks a server how much of its room for a restore is taken. Valid from `Feature::RestoreRoom` on.
+    /// Asks a server how much memory it has for a restore. Valid from `Feature::RestoreRoom` on.
     MeasureMemory,
 }
 
@@ -230,8 +230,7 @@ pub enum PeerResponse {
     Recorded,
     /// For each permission of the request, whether it holds.
     Permitted(Vec<bool>),
-    /// In bytes.
-    MemoryTaken(u64),
+    Memory(health::RestoreMemory),
 }
 
 /// Result of comparing a join token with the one that a member has joined with.

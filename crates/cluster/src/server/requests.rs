@@ -98,7 +98,7 @@ impl Server {
             }
             PeerRequest::AdoptAuthority(bundle) => rotation::adopt(self, &bundle).await,
             PeerRequest::MeasureMemory => {
-                PeerResponse::MemoryTaken(super::restore_room::measure(&self.replica.snapshot()))
+                PeerResponse::Memory(super::restore_room::measure(&self.replica.snapshot()))
             }
             PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.

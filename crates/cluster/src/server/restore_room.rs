@@ -11,25 +11,27 @@ use remora_state::State;
 
 use super::Server;
 use crate::peer::calls;
+use crate::peer::messages::health::RestoreMemory;
 
 /// A server that does not answer is probably down, and applies the restore before it has clients again.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the bytes that this process has taken of the room which most voters have for a restore.
-/// A staged file is part of the restore, and does not count.
-pub fn measure(state: &State) -> u64 {
+/// Measures this process.
+pub fn measure(state: &State) -> RestoreMemory {
     let budget = memory::budget();
     let room = budget.server().two_states();
     // A smaller server must limit no other. It stays behind if the restore does not fit.
     if state.is_below_majority(room) {
-        return 0;
+        return RestoreMemory::UNLIMITED;
     }
     let surplus = state.majority_capacity().map_or(0, |it| room.saturating_sub(it.restore));
-    block_in_place(|| budget.in_use()).saturating_sub(state.usage().staged + surplus)
+    let staged = state.usage().staged;
+    let taken = block_in_place(|| budget.in_use()).saturating_sub(staged + surplus);
+    RestoreMemory { taken, spare: budget.room_to_restore() + staged }
 }
 
-/// Returns the most that another server has taken.
-pub async fn measure_others(server: &Server) -> u64 {
+/// Returns the worst figures of the other servers.
+pub async fn measure_others(server: &Server) -> RestoreMemory {
     let state = server.replica.snapshot();
     let others = state.servers().filter(|it| it.id != server.id());
     let others = others.filter(|_| state.supports(Feature::RestoreRoom));
@@ -37,5 +39,9 @@ pub async fn measure_others(server: &Server) -> u64 {
     drop(state);
     let call = calls::measure_memory();
     let answers = addresses.into_iter().map(|addr| call.send(&server.pool, addr, TIMEOUT));
-    join_all(answers).await.into_iter().flatten().max().unwrap_or_default()
+    join_all(answers)
+        .await
+        .into_iter()
+        .flatten()
+        .fold(RestoreMemory::UNLIMITED, RestoreMemory::worse)
 }

@@ -274,7 +274,7 @@ impl BackupReader {
         BackupReader { upload_limits, ..BackupReader::for_file(target, 0) }
     }
 
-    /// Judges what was read so far by a new `in_use`. After [`BackupError::NoRoom`], the reader can then continue.
+    /// After [`BackupError::NoRoom`], lets the reader continue if memory has been freed since its start.
     pub fn measure_again(&mut self, target: &State, in_use: u64) -> Result<(), BackupError> {
         self.upload_limits = UploadLimits::of(target, in_use);
         self.push(&[])
