@@ -72,33 +72,32 @@ pub fn cases() -> Vec<Case> {
             put(agent, "/v1/session/create", &json!({ "TTL": format!("{n}s") }))
         })
         .without_number(),
+        case!(SESSION_DEFINITION, "definition", |agent, n| outcome(
+            agent.client().put("/v1/session/create", padded("{}", n))
+        )),
     ]
 }
 
 pub fn http_cases() -> Vec<Case> {
+    // This route has no smaller limit of its own, and ignores `CreateIndex`.
+    const SETTINGS: &str = "/v1/operator/autopilot/configuration";
     let max = limits::HTTP_HEADERS;
-    let objects = |count: usize| json!({ "Unknown": vec![json!({}); count - 1] });
-    let values = |count: usize| json!({ "Unknown": vec![0; count - 1] });
+    let objects = |count: usize| json!({ "CreateIndex": vec![json!({}); count - 1] });
+    let values = |count: usize| json!({ "CreateIndex": vec![0; count - 1] });
     vec![
         case!(HTTP_HEADERS, "Header Fields Too Large", get_with_head).without_number(),
         // HTTP/2 counts 32 bytes for each of the five fields, and their names and values.
         case!(HTTP_HEADERS, "Header Fields Too Large", http2::get_with_header)
             .sizes(max - 300, max)
             .without_number(),
-        case!(HTTP_BODY, "body", |agent, n| outcome(
-            agent.client().put("/v1/session/create", padded("{}", n))
-        )),
-        case!(JSON_OBJECTS, "objects", move |agent, n| put(
-            agent,
-            "/v1/session/create",
-            &objects(n)
-        )),
+        case!(HTTP_BODY, "body", |agent, n| outcome(agent.client().put(SETTINGS, padded("{}", n)))),
+        case!(JSON_OBJECTS, "objects", move |agent, n| put(agent, SETTINGS, &objects(n))),
         case!(JSON_OBJECTS, "objects", move |agent, n| post(
             agent,
             "/v3/lease/leases",
             &objects(n)
         )),
-        case!(JSON_VALUES, "values", move |agent, n| put(agent, "/v1/session/create", &values(n))),
+        case!(JSON_VALUES, "values", move |agent, n| put(agent, SETTINGS, &values(n))),
         case!(JSON_VALUES, "values", move |agent, n| post(agent, "/v3/lease/leases", &values(n))),
         case!(QUERY_PARAMETERS, "parameters", |agent, n| {
             get(agent, &format!("/v1/health/service/web?{}", "tag=a&".repeat(n)))
