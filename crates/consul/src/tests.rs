@@ -6,6 +6,7 @@ mod agent;
 mod blocking;
 mod catalog;
 mod control;
+mod disclosure;
 mod events;
 mod expiration;
 mod kv;
