@@ -1,6 +1,7 @@
 //! An agent without a log, which is an edge or a relay: its backend and its tasks.
 
 pub mod backend;
+mod catalog_bypass;
 pub mod catalog_file;
 pub mod changed_token;
 pub mod deleted_policies;

@@ -32,7 +32,7 @@ pub mod survey;
 pub mod unprivileged;
 
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
 use tokio::sync::watch;
@@ -193,8 +193,9 @@ impl Cluster {
         let status = self.cluster_status();
         // A server's state may be older than what it has served before, until it has synced.
         let is_usable = status.synced || status.role.follows();
-        (is_usable && self.lookup_snapshot().has_catalog())
-            .then_some(CatalogAge::Replicated(status.last_contact))
+        let age =
+            status.last_contact.min(self.replica.newer_catalog_age().unwrap_or(Duration::MAX));
+        (is_usable && self.lookup_snapshot().has_catalog()).then_some(CatalogAge::Replicated(age))
     }
 
     /// Like [`Cluster::read`], for a request about keys, leases or sessions that was not forwarded.

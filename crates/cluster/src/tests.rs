@@ -6,6 +6,7 @@ mod authorization;
 mod backups;
 mod bootstrap;
 mod bootstrap_candidates;
+mod catalog_bypass;
 mod checksums;
 mod clocks;
 mod credential_files;

@@ -1,7 +1,7 @@
 //! The catalog for DNS and upstreams while the state has none: until the first sync after a
-//! restart, or while the catalog does not fit into memory.
+//! restart, or while the catalog does not fit into memory. Also a newer one, while the state lags.
 //!
-//! Templates never use it. Their files may be newer, and stay as they are.
+//! Templates use neither. Their files may be newer, and stay as they are.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,15 @@ impl Replica {
     pub fn lookup_snapshot(&self) -> Arc<State> {
         let state = self.template_snapshot();
         if state.has_catalog() && !self.is_catching_up() {
-            return state;
+            return match &*self.shared.newer_catalog.load() {
+                // A recovered catalog may lack instances, until their agents have registered again.
+                Some(newer)
+                    if newer.state.is_ahead_of(&state) && !newer.state.is_recovery_of(&state) =>
+                {
+                    newer.state.clone()
+                }
+                _ => state,
+            };
         }
         match &*self.shared.last_catalog.load() {
             Some(last) => last.state.clone(),
@@ -80,6 +88,25 @@ impl Replica {
         let last = LastCatalog { state, kept_at: Instant::now(), age };
         self.shared.last_catalog.store(Some(Arc::new(last)));
         self.shared.topics.notify_all(Revision::MAX);
+    }
+
+    /// Gives DNS and upstreams a catalog that is current now, for as long as the state is behind it.
+    /// `has_changed` is false if only its position has advanced.
+    pub fn follow_newer_catalog(&self, state: Arc<State>, has_changed: bool) {
+        let newer = LastCatalog { state, kept_at: Instant::now(), age: Duration::ZERO };
+        self.shared.newer_catalog.store(Some(Arc::new(newer)));
+        if has_changed {
+            self.shared.topics.notify_all(Revision::MAX);
+        }
+    }
+
+    /// Frees that catalog. Call this once the state has caught up with it.
+    pub fn drop_newer_catalog(&self) {
+        self.shared.newer_catalog.store(None);
+    }
+
+    pub fn newer_catalog_age(&self) -> Option<Duration> {
+        self.shared.newer_catalog.load().as_ref().map(|newer| newer.kept_at.elapsed())
     }
 
     /// Returns the age of the last catalog, if DNS and upstreams are using it.

@@ -56,6 +56,8 @@ struct Shared {
     root: ArcSwap<State>,
     frozen: ArcSwapOption<State>,
     last_catalog: ArcSwapOption<LastCatalog>,
+    /// See [`Replica::follow_newer_catalog`].
+    newer_catalog: ArcSwapOption<LastCatalog>,
     /// See [`Replica::follow_access`].
     newer_access: ArcSwapOption<State>,
     is_catching_up: AtomicBool,

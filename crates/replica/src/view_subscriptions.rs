@@ -74,14 +74,19 @@ pub struct ViewWatch {
 
 impl ViewSubscriptions {
     /// Subscribes to an agent's view, and returns the state from which on changes are reported.
-    /// Returns `None` if the agent has no view.
-    pub fn watch(&self, agent: NodeId, extent: Extent) -> Option<(ViewWatch, Arc<State>)> {
+    /// Returns `None` if the agent has no view. With `wakes_always`, every entry counts as a change.
+    pub fn watch(
+        &self,
+        agent: NodeId,
+        extent: Extent,
+        wakes_always: bool,
+    ) -> Option<(ViewWatch, Arc<State>)> {
         let mut table = self.0.lock();
         let view = table.state.view_of(agent, extent)?;
         let id = (agent, table.next);
         table.next += 1;
         let notify = table.subscribers.entry(id).or_default().notify.clone();
-        if view.role == Role::Relay {
+        if wakes_always {
             table.relays.insert(id);
         } else {
             let new = || Group { rights: view.rights.clone(), members: BTreeSet::new() };

@@ -168,6 +168,17 @@ impl State {
         self.identity.restored != old.restored && self.identity.next_node >= old.next_node + ID_GAP
     }
 
+    /// Returns whether this is a later state of the same cluster, in the same history or a later one.
+    pub fn is_ahead_of(&self, other: &State) -> bool {
+        let (own, others) = (&self.identity, &other.identity);
+        if own.lineage == others.lineage {
+            own.cluster == others.cluster && self.applied > other.applied
+        } else {
+            own.cluster == others.cluster
+                && others.history_mark().is_superseded_by(own.history_mark())
+        }
+    }
+
     /// Returns whether this state continues the cluster of `old` after `remora recover`.
     pub fn is_recovery_of(&self, old: &State) -> bool {
         self.identity.cluster == old.identity.cluster

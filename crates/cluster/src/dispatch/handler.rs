@@ -167,7 +167,7 @@ impl PeerService {
     fn source_state(&self) -> Option<SourceState> {
         match self.backend_slot.backend()? {
             Backend::Server(server) => {
-                Some(SourceState { status: server.source_status(), closed: None })
+                Some(SourceState { status: server.source_status(), closed: None, bypass: None })
             }
             Backend::Relay(relay) => relay.edge.source_state(),
             _ => None,

@@ -70,6 +70,8 @@ pub struct Edge {
     /// True if no caller had to authenticate when the last run stored its catalog.
     pub(super) was_open: AtomicBool,
     pub replica: Replica,
+    /// Has a newer catalog while `replica` lags, and is empty otherwise: see `catalog_bypass.rs`.
+    bypass: Replica,
     pub pool: ConnectionPool,
     pub selector: Arc<Selector>,
     pub token_cache: Arc<TokenCache>,
@@ -82,7 +84,7 @@ pub struct Edge {
 impl Edge {
     pub fn start(
         me: Arc<LocalNode>,
-        replica: Replica,
+        [replica, bypass]: [Replica; 2],
         pool: ConnectionPool,
         selector: Arc<Selector>,
         token_cache: Arc<TokenCache>,
@@ -104,6 +106,7 @@ impl Edge {
             own_writes: OwnWrites::default(),
             was_open: AtomicBool::new(false),
             replica,
+            bypass,
             pool,
             selector,
             token_cache,
@@ -214,6 +217,7 @@ impl Edge {
         };
         let cluster_status = self.cluster_status();
         let path = last.path.iter().copied().chain([self.id()]).collect();
+        let bypass = self.bypass.snapshot().has_catalog().then(|| self.bypass.clone());
         let status = SourceStatus {
             id: self.id(),
             leader: cluster_status.leader,
@@ -225,8 +229,9 @@ impl Edge {
             surveys: self.surveys.current(),
             // A relay leaves a slow source itself.
             is_slow: false,
+            has_bypass: bypass.is_some(),
         };
-        Some(SourceState { status, closed })
+        Some(SourceState { status, closed, bypass })
     }
 
     /// Returns whether this agent has restarted during an outage of a cluster that was open to all.

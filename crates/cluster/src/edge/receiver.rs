@@ -10,10 +10,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Gate, Level, Repeats, TaskContext, rng, subject};
+use remora_replica::Writer;
 use remora_rpc::StreamReceiver;
 use remora_text::units::human_bytes;
 
 use super::Edge;
+use super::catalog_bypass::CatalogBypass;
 use super::followed_keys::{self, KeyUpdate};
 use super::key_transfer::{Fetched, KeyTransfer};
 use super::memory_report::MemoryReport;
@@ -40,7 +42,9 @@ const MISSED_RESTORE: &str = "it lacks the last restore that this agent has foll
 pub struct CurrentSource {
     pub addr: SocketAddr,
     pub status: SourceStatus,
+    /// When its last heartbeat arrived.
     pub heard: Instant,
+    pub bytes_since_heard: u64,
     /// The upstream was lost, and there is no other one yet.
     pub lost: bool,
     /// Since then, this agent has found a different cluster in the place of its own.
@@ -99,13 +103,20 @@ impl ReplicationReceiver {
         }
     }
 
-    /// Replicates until the shutdown begins. `edge` asks for the keys that this agent uses.
-    pub async fn run(mut self, edge: Arc<Edge>) {
+    /// Replicates until the shutdown begins. `edge` asks for the keys that this agent uses, and `bypass`
+    /// writes its second replica.
+    pub async fn run(mut self, edge: Arc<Edge>, bypass: Writer) {
         let shutdown = self.context.shutdown.clone();
         let summing = compute_checksums(self.applier.replica(), self.applier.comparison().own());
         let (arrivals, arrived) = mpsc::channel(1);
         let key_follower = followed_keys::run(&edge, arrivals);
-        let all = async { tokio::join!(self.replicate(arrived), summing, key_follower) };
+        let bypass = CatalogBypass {
+            sources: self.sources.clone(),
+            applier: self.applier.for_bypass(bypass),
+            status_board: self.context.status_board.clone(),
+        };
+        let all =
+            async { tokio::join!(self.replicate(arrived), summing, key_follower, bypass.run()) };
         shutdown.or(all).await;
     }
 
@@ -351,6 +362,11 @@ impl ReplicationReceiver {
         if let Some(key) = self.sources.me.to_corrupt() {
             self.applier.corrupt(key);
         }
+        self.upstream.send_if_modified(|source| {
+            source.iter_mut().for_each(|source| source.bytes_since_heard += frame.len() as u64);
+            // Nobody waits for that number.
+            false
+        });
         if let Some(status) = self.applier.take(frame)? {
             self.sources.check_path(&status)?;
             self.record_status(session, status);
@@ -369,8 +385,15 @@ impl ReplicationReceiver {
         let losses = self.upstream.borrow().as_ref().map_or(0, |last| last.losses);
         let heard = Instant::now();
         let surveys = std::mem::take(&mut status.surveys);
-        let upstream =
-            CurrentSource { addr, status, heard, lost: false, is_replaced: false, losses };
+        let upstream = CurrentSource {
+            addr,
+            status,
+            heard,
+            bytes_since_heard: 0,
+            lost: false,
+            is_replaced: false,
+            losses,
+        };
         self.upstream.send_replace(Some(upstream));
         surveys.iter().for_each(|survey| self.surveys.record(survey));
         let board = &self.context.status_board;

@@ -131,6 +131,7 @@ pub struct RequestOptions {
     anew: bool,
     /// True until an edge has its first state with all that it is to hold.
     is_starting: bool,
+    is_bypass: bool,
 }
 
 impl RequestOptions {
@@ -138,7 +139,15 @@ impl RequestOptions {
         let max_state = memory::budget().edge_state();
         // The edges of a relay would drop their keys while it has only the catalog.
         let is_starting = !relay;
-        RequestOptions { earlier_history, relay, max_extent, max_state, anew: false, is_starting }
+        RequestOptions {
+            earlier_history,
+            relay,
+            max_extent,
+            max_state,
+            anew: false,
+            is_starting,
+            is_bypass: false,
+        }
     }
 
     /// Returns whether a stream may bring the catalog first, and leave the keys to another one.
@@ -160,6 +169,7 @@ impl RequestOptions {
             max_state: Some(self.max_state),
             extents: Some(Extents { max: self.max_extent, held: state.extent() }),
             is_starting: self.is_starting,
+            is_bypass: self.is_bypass,
         }
     }
 
@@ -261,6 +271,27 @@ impl StreamApplier {
         let earlier_history = self.options.history(self.state());
         let options = RequestOptions { earlier_history, is_starting: false, ..self.options };
         StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
+    }
+
+    /// Returns an applier for a second stream of the catalog (`edge/catalog_bypass.rs`).
+    pub fn for_bypass(&self, mut writer: Writer) -> StreamApplier {
+        writer.disable_feed();
+        writer.exclude_from_budget();
+        let options = RequestOptions {
+            max_extent: Extent::Catalog,
+            // The main state may be held twice meanwhile, while its own snapshot arrives.
+            max_state: self.options.max_state / 4,
+            is_starting: false,
+            is_bypass: true,
+            ..self.options
+        };
+        StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
+    }
+
+    /// Frees the state.
+    pub fn clear(&mut self) {
+        self.begin();
+        self.writer.install(State::new(SnapshotScope::Shared));
     }
 
     /// Installs the state of an applier from [`StreamApplier::for_keys`], whose stream comes next.

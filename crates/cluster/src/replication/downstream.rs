@@ -40,11 +40,12 @@ pub struct SourceState {
     pub status: SourceStatus,
     /// Why this agent accepts no new receivers: it is a relay without an upstream.
     pub closed: Option<&'static str>,
+    /// The replica with the newer catalog, if this agent is a relay that lags.
+    pub bypass: Option<Replica>,
 }
 
 /// State shared by all outgoing replication streams of an agent.
 pub(super) struct Source {
-    pub replica: Replica,
     pub snapshots: SnapshotCache,
     pub view_limiter: ViewLimiter,
     pub receiver_memory: ReceiverMemory,
@@ -62,20 +63,17 @@ pub fn replication_service(
 ) -> Streamer {
     let (snapshots, view_limiter) = Default::default();
     let source_state = Box::new(source_state);
-    let source = Arc::new(Source {
-        replica,
-        snapshots,
-        view_limiter,
-        receiver_memory,
-        followers,
-        source_state,
-    });
+    let source =
+        Arc::new(Source { snapshots, view_limiter, receiver_memory, followers, source_state });
     Arc::new(move |caller: PeerCaller, body: Bytes, stream: StreamSender| {
-        let source = source.clone();
+        let (source, replica) = (source.clone(), replica.clone());
         async move {
             let Some(request) = ReplicationRequest::decode(&body) else { return };
             let receiver = caller.peer.map(|peer| peer.id);
-            if let Err(error) = Downstream::new(&source, stream).serve(receiver, request).await {
+            let bypass = (source.source_state)().and_then(|state| state.bypass);
+            let replica = bypass.filter(|_| request.is_bypass).unwrap_or(replica);
+            let downstream = Downstream::new(&source, &replica, stream);
+            if let Err(error) = downstream.serve(receiver, request).await {
                 tracing::debug!(%error, "replication client disconnected");
             }
         }
@@ -86,6 +84,7 @@ pub fn replication_service(
 /// The stream to one receiver, which counts as a follower until this is dropped.
 pub(super) struct Downstream<'a> {
     pub source: &'a Source,
+    pub replica: &'a Replica,
     pub stream: StreamSender,
     pub heartbeat_timer: Interval,
 }
@@ -97,10 +96,10 @@ impl Drop for Downstream<'_> {
 }
 
 impl<'a> Downstream<'a> {
-    fn new(source: &'a Source, stream: StreamSender) -> Downstream<'a> {
+    fn new(source: &'a Source, replica: &'a Replica, stream: StreamSender) -> Downstream<'a> {
         source.followers.inc();
         let heartbeat_timer = timer(Instant::now(), heartbeat_interval::SHORTEST);
-        Downstream { source, stream, heartbeat_timer }
+        Downstream { source, replica, stream, heartbeat_timer }
     }
 
     /// Returns the number of all streams of this agent.
@@ -128,7 +127,7 @@ impl<'a> Downstream<'a> {
         if let Some(why) = self.rejection(receiver, &request) {
             return self.send(ReplicationFrame::Declined(why)).await;
         }
-        let replica = &self.source.replica;
+        let replica = self.replica;
         // Without a leader, this agent learns of nothing.
         let has_leader =
             (self.source.source_state)().is_some_and(|it| it.status.last_contact <= LEADERLESS);
@@ -176,7 +175,7 @@ impl<'a> Downstream<'a> {
     /// Returns why this agent rejects the receiver now, or `None` if it accepts it.
     fn rejection(&self, receiver: Option<NodeId>, request: &ReplicationRequest) -> Option<String> {
         // The receiver would find out by itself, but each of its attempts would cost a snapshot.
-        if !self.source.receiver_memory.check(&self.source.replica.snapshot(), receiver, request) {
+        if !self.source.receiver_memory.check(&self.replica.snapshot(), receiver, request) {
             return Some(STATE_TOO_LARGE.to_owned());
         }
         match (self.source.source_state)() {

@@ -47,6 +47,9 @@ pub struct ReplicationRequest {
     /// The receiver is an edge that has just started, and takes the catalog before the keys.
     #[serde(deserialize_with = "if_sent")]
     pub is_starting: bool,
+    /// The stream only serves lookups while the receiver's main stream is congested.
+    #[serde(deserialize_with = "if_sent")]
+    pub is_bypass: bool,
 }
 
 /// What a source needs to know to choose the extent of a receiver.
@@ -109,6 +112,9 @@ pub struct SourceStatus {
     /// The upstream applies each entry late, because its disk is slow. Older releases do not send it.
     #[serde(deserialize_with = "if_sent")]
     pub is_slow: bool,
+    /// The upstream is a relay that lags, and has a newer catalog for streams with `is_bypass`.
+    #[serde(deserialize_with = "if_sent")]
+    pub has_bypass: bool,
 }
 
 /// The start of the snapshot of a view.

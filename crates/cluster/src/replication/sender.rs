@@ -42,7 +42,7 @@ use tokio::time::{Instant, timeout};
 use remora_model::{Applied, NodeId};
 use remora_replica::{Backlog, Fetch, Published};
 
-use super::downstream::{Downstream, Source, policies_changed, unless_stalled};
+use super::downstream::{Downstream, policies_changed, unless_stalled};
 use super::messages::{ReplicationFrame, ReplicationRequest, changes_frame_header};
 use super::pace::Pace;
 
@@ -71,7 +71,7 @@ impl<'a> ReplicationSender<'a> {
         mut position: Applied,
         request: ReplicationRequest,
     ) -> io::Result<()> {
-        let replica = &self.downstream.source.replica;
+        let replica = self.downstream.replica;
         // Subscribe before anything is read, so that no change is missed.
         let (mut feed_end, mut agreed) =
             (replica.feed().subscribe_to_end(), replica.agreed_checksum());
@@ -156,7 +156,7 @@ impl<'a> ReplicationSender<'a> {
     /// Call this after reading the rows to send. In the opposite order, a row that was written
     /// after a new policy could be sent under the old one.
     fn check_policies(&self) -> io::Result<()> {
-        let state = self.downstream.source.replica.snapshot();
+        let state = self.downstream.replica.snapshot();
         // A receiver has no id only in a cluster without certificates, so it has no policies.
         let is_permitted = self.receiver.is_none_or(|receiver| state.may_hold_all(receiver));
         if is_permitted && state.view().is_none() { Ok(()) } else { Err(policies_changed()) }
@@ -198,7 +198,7 @@ impl<'a> ReplicationSender<'a> {
     /// Sends a snapshot that is not older than `min_position`, and then the later changes that the
     /// feed has already evicted. Returns the position that the receiver has reached.
     async fn push_snapshot(&mut self, min_position: Applied) -> io::Result<Applied> {
-        let Source { replica, snapshots, .. } = self.downstream.source;
+        let (replica, snapshots) = (self.downstream.replica, &self.downstream.source.snapshots);
         let snapshot = self.downstream.wait_for(snapshots.take(replica, min_position)).await??;
         let (feed, size) = (replica.feed(), snapshot.size());
         for frame in &snapshot.frames {
@@ -286,7 +286,8 @@ mod tests {
 
     /// Opens a stream, as the last of `receivers`.
     fn connect(cluster: &Cluster, receivers: i64, relay: bool) -> DuplexStream {
-        let source_state = || Some(SourceState { status: SourceStatus::default(), closed: None });
+        let source_state =
+            || Some(SourceState { status: SourceStatus::default(), closed: None, bypass: None });
         let others = Gauge::default();
         others.set(receivers - 1);
         let serve =

@@ -410,7 +410,8 @@ fn view_stream(role: Role, receivers: &Gauge) -> (Source, DuplexStream) {
     source.changed(Change::Member(id, Some(member)));
     source.changed(Change::MemberPolicies(id, Some([AclId(9)].into())));
     source.writer.publish();
-    let source_state = || Some(SourceState { status: SourceStatus::default(), closed: None });
+    let source_state =
+        || Some(SourceState { status: SourceStatus::default(), closed: None, bypass: None });
     let serve = replication_service(
         source.writer.replica(),
         receivers.clone(),

@@ -83,8 +83,8 @@ impl<'a> ViewSender<'a> {
 
     /// Sends the whole view, and returns the subscription to its later changes.
     async fn send_snapshot(&mut self) -> io::Result<ViewWatch> {
-        let Source { replica, view_limiter, .. } = self.downstream.source;
-        let turn = self.downstream.wait_for(view_limiter.encodings.acquire()).await?;
+        let Downstream { replica, source, .. } = self.downstream;
+        let turn = self.downstream.wait_for(source.view_limiter.encodings.acquire()).await?;
         let extent = self.choose_extent().await?;
         if extent == Extent::All {
             // That needs a stream of another kind.
@@ -93,7 +93,9 @@ impl<'a> ViewSender<'a> {
         let size = replica.snapshot().usage().without_keys();
         let memory = memory::budget().view_snapshots.acquire(size);
         let mut memory = self.downstream.wait_for(memory).await?;
-        let watched = replica.views().watch(self.receiver, extent);
+        // The edges behind a relay may wait for any position, but never for that of a bypass.
+        let wakes_always = self.request.relay && !self.request.is_bypass;
+        let watched = replica.views().watch(self.receiver, extent, wakes_always);
         let watched = watched.filter(|(_, state)| state.can_serve(state.view(), self.receiver));
         let (watch, state) = watched.ok_or_else(policies_changed)?;
         self.position = state.applied();
@@ -114,7 +116,7 @@ impl<'a> ViewSender<'a> {
     }
 
     async fn choose_extent(&mut self) -> io::Result<Extent> {
-        let state = self.downstream.source.replica.snapshot();
+        let state = self.downstream.replica.snapshot();
         let (receiver, request) = (self.receiver, self.request);
         let choice = run_blocking(move || extent::choose(&state, receiver, &request));
         self.downstream.wait_for(choice).await?
@@ -122,7 +124,8 @@ impl<'a> ViewSender<'a> {
 
     /// Sends changes, heartbeats and checksums. Returns once the receiver needs a snapshot.
     async fn send_changes(&mut self, watch: &ViewWatch) -> io::Result<()> {
-        let mut next_turn = pin!(checksum_permit(self.downstream.source));
+        let Downstream { replica, source, .. } = self.downstream;
+        let mut next_turn = pin!(checksum_permit(source, replica));
         loop {
             let (mut is_due, mut turn) = (false, None);
             tokio::select! {
@@ -154,7 +157,7 @@ impl<'a> ViewSender<'a> {
                     return Ok(());
                 }
                 self.send_checksum(view.clone(), state, turn).await?;
-                next_turn.set(checksum_permit(self.downstream.source));
+                next_turn.set(checksum_permit(source, replica));
             }
         }
     }
@@ -191,9 +194,9 @@ impl<'a> ViewSender<'a> {
 }
 
 /// Waits until this agent's own state has been compared again, and then for a stream's turn.
-async fn checksum_permit(source: &Source) -> MutexGuard<'_, Instant> {
+async fn checksum_permit<'a>(source: &'a Source, replica: &Replica) -> MutexGuard<'a, Instant> {
     // The channel lives as long as the replica.
-    let _ = source.replica.agreed_checksum().changed().await;
+    let _ = replica.agreed_checksum().changed().await;
     let turn = source.view_limiter.next_checksum.lock().await;
     sleep_until(*turn).await;
     turn

@@ -49,9 +49,10 @@ impl Startup {
         let surveys = OpenSurveys::default();
         let (receiver, selector) =
             self.build_receiver(me.clone(), writer, history, surveys.clone());
+        let (bypass_writer, bypass) = remora_replica::new(SnapshotScope::Shared);
         let edge = Edge::start(
             me,
-            self.replica.clone(),
+            [self.replica.clone(), bypass],
             self.pool.clone(),
             selector,
             self.cluster.token_cache.clone(),
@@ -67,7 +68,7 @@ impl Startup {
         self.backend_slot.publish(Phase::Serving(backend));
         self.context.status_board.clear(SUBJECT);
         self.context.status_board.clear(lost_files::SUBJECT);
-        self.context.tasks.spawn("follower", receiver.run(edge.clone()));
+        self.context.tasks.spawn("follower", receiver.run(edge.clone(), bypass_writer));
         self.context
             .spawn_until_shutdown("recovery grace", recovery_grace::run(self.replica.clone()));
         self.keep_catalog(edge.clone(), history);

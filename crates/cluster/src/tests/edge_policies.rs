@@ -425,7 +425,7 @@ async fn changes_outside_a_view_do_not_wake_its_stream_unless_the_edge_waits_for
     })
     .await;
     let views = relay.cluster.replica.views();
-    let (watch, _) = views.watch(edge.cluster.cluster_status().id, Extent::Catalog).unwrap();
+    let (watch, _) = views.watch(edge.cluster.cluster_status().id, Extent::Catalog, false).unwrap();
     let index = || server.cluster.snapshot().applied().index;
     server.put("key", "1").await;
     register(&server, "db", "second").await;

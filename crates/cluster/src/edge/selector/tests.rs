@@ -21,7 +21,15 @@ fn source(port: u16) -> CurrentSource {
     let path = if port == RELAY { vec![NodeId(RELAY.into())] } else { Vec::new() };
     let status = SourceStatus { path, ..SourceStatus::default() };
     let heard = Instant::now();
-    CurrentSource { addr: addr(port), status, heard, lost: false, is_replaced: false, losses: 0 }
+    CurrentSource {
+        addr: addr(port),
+        status,
+        heard,
+        bytes_since_heard: 0,
+        lost: false,
+        is_replaced: false,
+        losses: 0,
+    }
 }
 
 /// Returns the selector of an agent that may have policies. The servers have the ports 1 to 3.

@@ -1,0 +1,92 @@
+//! Lookups stay current while writes of keys congest the link of an edge, or that of its relay.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use remora_model::Folded;
+use remora_state::{Extent, Topic};
+
+use super::extents::{put_large_keys, register};
+use super::world::{Agent, World, until};
+use crate::{CatalogAge, Config};
+
+/// 1 Mbit/s, at which the 6 MiB of these tests take 50 s.
+const SLOW: u32 = 125_000;
+const KEYS: usize = 24;
+const CONGESTED: &str = "by a second stream";
+
+fn resolves(agent: &Agent, service: &str) -> bool {
+    agent.cluster.lookup_snapshot().healthy(service, None).count() == 1
+}
+
+async fn start(config: Config) -> Agent {
+    let agent = Agent::start(config).await;
+    agent.synced().await;
+    agent
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_catalog_overtakes_the_keys_on_a_slow_link() {
+    for (has_relay, max_extent) in
+        [(false, Extent::All), (true, Extent::All), (true, Extent::Catalog)]
+    {
+        let (world, network) = World::with_test_network();
+        let server = world.servers(1).await.remove(0);
+        let mut relays = Vec::new();
+        if has_relay {
+            relays.push(start(world.relay("r1", &[server.addr()])).await);
+        }
+        let join = [relays.first().unwrap_or(&server).addr()];
+        let edge = start(Config { max_extent, ..world.edge("e1", &join) }).await;
+        if has_relay {
+            network.block("e1", server.name());
+        }
+        network.throttle(server.name(), if has_relay { "r1" } else { "e1" }, SLOW);
+
+        put_large_keys(&server, KEYS).await;
+        register(&server, "db").await;
+        sleep(Duration::from_secs(4)).await;
+        assert!(resolves(&edge, "db"), "{has_relay} {max_extent:?}");
+        assert!(edge.status_board().contains(CONGESTED), "{}", edge.status_board());
+        assert_eq!(edge.cluster.snapshot().healthy("db", None).count(), 0);
+
+        // Upstreams are woken, and DNS does not take its catalog for stale.
+        sleep(Duration::from_secs(20)).await;
+        let mut upstream = edge.cluster.watch([Topic::Service(Folded::new("web"))]);
+        register(&server, "web").await;
+        timeout(Duration::from_secs(1), upstream.changed()).await.unwrap();
+        assert!(resolves(&edge, "web"));
+        let age = edge.cluster.catalog_age();
+        assert!(matches!(age, Some(CatalogAge::Replicated(age)) if age.as_secs() < 2), "{age:?}");
+
+        for _ in 0..400 {
+            sleep(Duration::from_millis(100)).await;
+            assert!(resolves(&edge, "db") && resolves(&edge, "web"), "lookups never go back");
+        }
+        assert_eq!(edge.cluster.lookup_snapshot().extent(), max_extent);
+        assert_eq!(edge.cluster.replica.newer_catalog_age(), None);
+        assert!(!edge.status_board().contains(CONGESTED));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_burst_on_a_fast_link_nor_an_outage_opens_a_bypass() {
+    let (world, network) = World::with_test_network();
+    let mut servers = world.servers(3).await;
+    let edge = start(world.edge("e1", &[servers[0].addr()])).await;
+    // 100 Mbit/s.
+    servers.iter().for_each(|server| network.throttle(server.name(), "e1", 100 * SLOW));
+    let stays_closed = async || {
+        for _ in 0..100 {
+            sleep(Duration::from_millis(100)).await;
+            assert_eq!(edge.cluster.replica.newer_catalog_age(), None);
+        }
+    };
+    tokio::join!(put_large_keys(&servers[0], KEYS), stays_closed());
+    until("the keys arrive", || edge.has("large/23")).await;
+    while let Some(server) = servers.pop() {
+        server.stop().await;
+        stays_closed().await;
+    }
+}
