@@ -11,12 +11,28 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use rustix::fs::{FsWord, fstatfs, fstatvfs};
 use rustix::process::{Resource, getrlimit};
+use tokio::sync::Semaphore;
 
 use remora_lifecycle::run_blocking;
 use remora_model::limits;
 
 /// From statfs(2).
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
+
+/// Runs the I/O of all spools on a few threads. Spools are used when memory is short, and the allocator
+/// keeps pages for each thread, so one for each transfer would take more than the files save.
+async fn in_turn<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    static THREADS: Semaphore = Semaphore::const_new(2);
+    let turn = THREADS.acquire().await;
+    // The work continues if its caller is dropped, and so must keep the turn.
+    run_blocking(move || {
+        let _turn = turn;
+        work()
+    })
+    .await?
+}
 
 /// Bounds the bytes of all its spools to `max`, and to half of the disk's free space.
 pub struct DiskBudget {
@@ -48,14 +64,14 @@ pub struct Spool {
 
 impl Spool {
     pub async fn create(budget: &'static DiskBudget) -> io::Result<Arc<Spool>> {
-        let file = run_blocking(|| budget.create_file()).await??;
+        let file = in_turn(|| budget.create_file()).await?;
         Ok(Arc::new(Spool { file, len: AtomicU64::new(0), budget }))
     }
 
     /// Appends all of `chunk`, or nothing. Calls must not overlap.
     pub async fn append(self: &Arc<Self>, chunk: Bytes) -> io::Result<()> {
         let spool = self.clone();
-        run_blocking(move || spool.write(&chunk)).await?
+        in_turn(move || spool.write(&chunk)).await
     }
 
     fn write(&self, chunk: &[u8]) -> io::Result<()> {
@@ -77,7 +93,7 @@ impl Spool {
         let offsets = (0..self.len.load(Ordering::Relaxed)).step_by(limits::RESPONSE_SMALL);
         stream::iter(offsets).then(move |offset| {
             let spool = self.clone();
-            async move { run_blocking(move || spool.read_at(offset)).await? }
+            in_turn(move || spool.read_at(offset))
         })
     }
 
