@@ -38,14 +38,9 @@ from .memory_overload import (
     LISTED,
     READERS_BY_API,
     check_catalog_reads,
-    check_commands_beside_server,
     check_configured_limit,
     check_parallel_reads,
-    check_previews_of_repeated_values,
-    check_restore_beside_busy_servers,
-    check_restore_beside_full_server,
-    check_two_restores,
-    check_undone_deletion,
+    check_reads_through_small_server,
     check_update_of_small_server,
 )
 from .memory_quota import (
@@ -61,6 +56,16 @@ from .memory_quota import (
     check_too_small_to_start,
     check_values,
     count_rows,
+)
+from .memory_restores import (
+    check_commands_beside_server,
+    check_previews_of_repeated_values,
+    check_restore_beside_busy_servers,
+    check_restore_beside_full_server,
+    check_restore_beside_full_volumes,
+    check_restore_beside_new_clients,
+    check_two_restores,
+    check_undone_deletion,
 )
 from .memory_routes import SHAPES, check_routes
 from .memory_tables import (
@@ -459,9 +464,12 @@ def cells():
         "watched-deletion/tiny": (check_watched_deletion, TABLES["keys/tiny"]),
         "overload/restores/full-peer": (check_restore_beside_full_server,),
         "overload/restores/repeated-values": (check_previews_of_repeated_values,),
+        "overload/restores/new-clients": (check_restore_beside_new_clients,),
+        "overload/restores/full-volumes": (check_restore_beside_full_volumes,),
         "overload/commands": (check_commands_beside_server,),
         "configured-limit": (check_configured_limit,),
         "small-follower/update": (check_update_of_small_server,),
+        "small-follower/reads": (check_reads_through_small_server,),
         "small-follower/apps": (check_apps_of_small_server,),
         "small-restart/cgroup": (check_small_restart, 96 * MIB, False),
         "small-restart/rlimit": (check_small_restart, SERVER, True),

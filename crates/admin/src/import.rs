@@ -1,25 +1,22 @@
 //! `/admin/import/etcd`: imports etcd's keys, leases, users and roles.
 
-use std::pin::pin;
-
 use axum::Extension;
 use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
-use futures::StreamExt as _;
 use http::{Request, StatusCode};
 
 use remora_access::DefaultPolicy;
 use remora_admin_api::ImportParams;
-use remora_cluster::{AdminError, AuthenticatedCaller, Cluster, ImportError, ImportOptions};
-use remora_http::{BodyError, pieces};
+use remora_cluster::{
+    AdminError, AuthenticatedCaller, BackupPart, Cluster, ImportError, ImportOptions,
+};
+use remora_http::pieces;
 use remora_model::limits;
 use remora_state::{Command, CommandRejected, ImportRejected};
 
 use super::cluster::acl::enable_acls;
 use super::cluster::{ApiError, Result};
-use super::snapshot::upload::check_room;
-use super::snapshot::{Limiter, admit};
+use super::snapshot::{Limiter, admit, upload_failure};
 use super::{AdminState, JSON, build_response};
 
 /// Imports the data in the body, either completely or not at all.
@@ -37,13 +34,13 @@ pub async fn etcd(
                     true or false, and the number `source`";
         return Err(ApiError::Request(text.to_owned()));
     };
-    let max = parts.cluster.snapshot().size_limits().backup;
-    let data = receive(request.into_body(), max).await?;
+    let body = pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT);
+    let data = parts.cluster.read_backup(BackupPart::All, body).await.map_err(upload_failure)?;
     let options = ImportOptions { force, with_access, stale, source };
-    let result = if dry_run {
-        parts.cluster.preview_import(&data, options).await
-    } else {
-        parts.cluster.import_etcd(&requester, data, options).await
+    let result = match data {
+        Ok(data) if dry_run => parts.cluster.preview_import(&data, options).await,
+        Ok(data) => parts.cluster.import_etcd(&requester, data, options).await,
+        Err(error) => Err(error.into()),
     };
     if !dry_run
         && result.is_ok()
@@ -93,39 +90,6 @@ fn parse_params(query: Option<&str>) -> Option<ImportParams> {
         }
     }
     Some(options)
-}
-
-/// Reads a body of at most `max` bytes, in pieces of the log. One buffer would double as it grows.
-async fn receive(body: Body, max: u64) -> Result<Vec<Bytes>> {
-    let mut pieces = pin!(pieces(body, limits::HTTP_BODY_TIMEOUT));
-    let (mut data, mut rest, mut len) = (Vec::new(), Vec::new(), 0);
-    while let Some(piece) = pieces.next().await {
-        let piece = piece.map_err(|error| match error {
-            BodyError::Slow(_) => ApiError::Other(StatusCode::REQUEST_TIMEOUT, error.to_string()),
-            _ => ApiError::Request(error.to_string()),
-        })?;
-        len += piece.len() as u64;
-        rest.extend_from_slice(&piece);
-        let fits = if len > max {
-            let text = format!("an import has at most {max} bytes after compression");
-            Err(ApiError::Other(StatusCode::PAYLOAD_TOO_LARGE, text))
-        } else if rest.len() >= limits::RESTORE_CHUNK {
-            check_room(rest.len())
-        } else {
-            Ok(())
-        };
-        if let Err(refusal) = fits {
-            drop(data);
-            // A client that is still sending would lose the response.
-            while pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
-            return Err(refusal);
-        }
-        while rest.len() >= limits::RESTORE_CHUNK {
-            data.push(Bytes::copy_from_slice(rest.drain(..limits::RESTORE_CHUNK).as_slice()));
-        }
-    }
-    data.extend((!rest.is_empty()).then(|| rest.into()));
-    Ok(data)
 }
 
 fn status_of(error: &ImportError) -> StatusCode {

@@ -7,7 +7,7 @@ pub(super) mod keys;
 pub(super) mod preview;
 #[cfg(test)]
 mod tests;
-pub(super) mod upload;
+mod upload;
 
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ use remora_cluster::{
 };
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
+use remora_state::BackupError;
 
 use super::cluster::{ApiError, Result};
 use super::probes::STOPPED_APPLYING;
@@ -88,13 +89,18 @@ pub async fn restore(
     let _permit = admit(&parts, limiter)?;
     let options = restore_options(request.uri());
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
-    match parts.cluster.restore(&requester, options, pieces).await {
-        Ok(Ok(Restored { revision, keys })) => Ok(json(&RestoreResponse { revision, keys })),
-        Ok(Err(error)) => Err(ApiError::Other(status_of(&error), error.to_string())),
-        Err(UploadError::Body(error @ BodyError::Slow(_))) => {
-            Err(ApiError::Other(StatusCode::REQUEST_TIMEOUT, error.to_string()))
+    match parts.cluster.restore(&requester, options, pieces).await.map_err(upload_failure)? {
+        Ok(Restored { revision, keys }) => Ok(json(&RestoreResponse { revision, keys })),
+        Err(error) => Err(restore_failure(error)),
+    }
+}
+
+pub(super) fn upload_failure(error: impl Into<UploadError>) -> ApiError {
+    match error.into() {
+        error @ UploadError::Body(BodyError::Slow(_)) => {
+            ApiError::Other(StatusCode::REQUEST_TIMEOUT, error.to_string())
         }
-        Err(error) => Err(ApiError::Request(error.to_string())),
+        error => ApiError::Request(error.to_string()),
     }
 }
 
@@ -106,12 +112,15 @@ fn restore_options(uri: &Uri) -> RestoreOptions {
     RestoreOptions { with_access: is_set("with_access"), allow_open: is_set("allow_open") }
 }
 
-fn status_of(error: &RestoreError) -> StatusCode {
-    match error {
+fn restore_failure(error: impl Into<RestoreError>) -> ApiError {
+    let error = error.into();
+    let status = match error {
+        RestoreError::Backup(BackupError::NoRoomToRead) => StatusCode::INSUFFICIENT_STORAGE,
         RestoreError::Backup(_) | RestoreError::Refused(_) => StatusCode::BAD_REQUEST,
         RestoreError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
-    }
+    };
+    ApiError::Other(status, error.to_string())
 }
 
 /// Fails unless this agent has the whole state. A server that has stopped applying would wait for it in

@@ -30,12 +30,13 @@ pub(crate) mod shared_settings;
 mod staged_upload;
 pub mod survey;
 pub mod unprivileged;
+pub mod uploaded_backup;
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use remora_http::AuditEntry;
@@ -111,6 +112,8 @@ pub struct Cluster {
     proposal_metrics: Arc<ProposalMetrics>,
     /// Published from the first wait for the loss of the leader on.
     has_leader: Arc<OnceLock<watch::Receiver<bool>>>,
+    /// See [`uploaded_backup::UploadedBackup::turn`].
+    upload_turn: Arc<Mutex<()>>,
 }
 
 impl Cluster {
@@ -146,6 +149,7 @@ impl Cluster {
             server_stability: Arc::new(ServerStability::new(SystemTime::now())),
             proposal_metrics: Arc::new(ProposalMetrics::register(metrics)),
             has_leader: Arc::default(),
+            upload_turn: Arc::default(),
         }
     }
 

@@ -184,8 +184,10 @@ pub struct MemoryBudget {
 struct Totals {
     limit: usize,
     state: AtomicUsize,
-    /// The part of the state that is a backup. Its data is about to take as much again.
+    /// The part of the state that is a backup which is being restored.
     staged: AtomicUsize,
+    /// What that restore has yet to take.
+    pending: AtomicUsize,
     traffic: AtomicUsize,
     /// The last sample.
     resident: AtomicUsize,
@@ -193,8 +195,8 @@ struct Totals {
 
 impl Totals {
     fn new(limit: usize) -> Arc<Totals> {
-        let [state, staged, traffic, resident] = [0; 4].map(AtomicUsize::new);
-        Arc::new(Totals { limit, state, staged, traffic, resident })
+        let [state, staged, pending, traffic, resident] = [0; 5].map(AtomicUsize::new);
+        Arc::new(Totals { limit, state, staged, pending, traffic, resident })
     }
 
     fn pressure(&self) -> Pressure {
@@ -205,7 +207,7 @@ impl Totals {
         if self.pressure() >= Pressure::Full {
             return 0;
         }
-        let data = self.state.load(Relaxed) + self.staged.load(Relaxed);
+        let data = self.state.load(Relaxed) + self.pending.load(Relaxed);
         let left = shares::SAFE_STATE.of(self.limit).saturating_sub(data);
         left.clamp(shares::MIN_TRAFFIC.of(self.limit), shares::MAX_TRAFFIC.of(self.limit))
     }
@@ -220,7 +222,7 @@ impl MemoryBudget {
             used: AtomicUsize::new(0),
             totals: totals.clone(),
         });
-        let copies = || Copies::new(shares::COPIES.of(limit) as u64);
+        let copies = || Copies::new(shares::MEDIUM_POOL.of(limit) as u64);
         MemoryBudget {
             totals,
             pools,
@@ -259,13 +261,13 @@ impl MemoryBudget {
 
     /// Returns how much of its log a starting server keeps in memory.
     pub fn replayed_log(&self) -> usize {
-        shares::REPLAYED_LOG.of(self.limit())
+        shares::SMALL_POOL.of(self.limit())
     }
 
     /// Returns the size of the largest response that a link accepts, and of the text that it keeps
     /// of a catalog.
     pub fn link_response(&self) -> usize {
-        shares::LINK_RESPONSE.of(self.limit()).min(limits::LINK_RESPONSE)
+        shares::SMALL_POOL.of(self.limit()).min(limits::LINK_RESPONSE)
     }
 
     /// Returns the size of the definitions that apps may register with this agent. The catalog does
@@ -282,32 +284,36 @@ impl MemoryBudget {
         (shares::PRESSURE_FULL.of(self.limit()).saturating_sub(data) / 3).clamp(pool.min, pool.max)
     }
 
-    /// Returns whether this much more fits beside all that is resident, and the data of a restore in
+    /// Returns whether this much more fits beside all that is resident, and the rest of a restore in
     /// progress. The pools only keep kinds of use from starving each other: this is the one account that
     /// covers them all, and also the state, its copies, the caches and fragmentation.
     pub fn has_room_for(&self, bytes: usize) -> bool {
-        let bytes = bytes + self.totals.staged.load(Relaxed);
+        let bytes = bytes + self.totals.pending.load(Relaxed);
         let fits = |resident: usize| resident + bytes < shares::PRESSURE_FULL.of(self.limit());
         self.sample();
         fits(self.resident()) || fits(0) && fits(self.sample_exactly())
     }
 
-    /// Returns what is resident beyond an idle program. The state's own estimate of that would miss the
-    /// clients, and the pages of history that was freed.
-    pub fn in_use(&self) -> u64 {
-        self.sample_exactly().saturating_sub(shares::IDLE_PROGRAM) as u64
+    /// Like [`MemoryBudget::has_room_for`], for a restore. If need be, it aborts the downloads of backups,
+    /// which may keep old states.
+    pub async fn make_room_for(&self, bytes: usize) -> bool {
+        if self.has_room_for(bytes) {
+            return true;
+        }
+        self.backups.evict().await;
+        self.has_room_for(bytes)
     }
 
-    /// Returns what the data of a restore could take at the last sample. That includes the memory in
-    /// which all else is refused.
-    pub fn room_to_restore(&self) -> u64 {
-        shares::PRESSURE_CRITICAL.of(self.limit()).saturating_sub(self.resident()) as u64
+    /// Returns the memory that must be free beyond a restore's own, for the buffers of the log and for
+    /// clients that come meanwhile.
+    pub fn restore_margin(&self) -> usize {
+        shares::SMALL_POOL.of(self.limit())
     }
 
     /// Returns whether an edge may connect to this agent, which has `open` connections from peers.
     pub fn admits_edge(&self, open: usize) -> bool {
         self.pressure() < Pressure::High
-            || open * EDGE_CONNECTION < shares::EDGE_CONNECTIONS.of(self.limit())
+            || open * EDGE_CONNECTION < shares::MEDIUM_POOL.of(self.limit())
     }
 
     /// Returns the resident memory at the last sample.
@@ -359,9 +365,10 @@ impl MemoryBudget {
         self.has_relocation().then(|| self.relocation.swap(0, Relaxed) as u64)
     }
 
-    pub fn record_state(&self, bytes: u64, staged: u64) {
+    pub fn record_state(&self, bytes: u64, staged: u64, pending: u64) {
         self.totals.state.store(bytes as usize, Relaxed);
         self.totals.staged.store(staged as usize, Relaxed);
+        self.totals.pending.store(pending as usize, Relaxed);
     }
 
     /// Returns the bytes that all classes hold.
@@ -476,7 +483,7 @@ mod tests {
     fn responses_shrink_only_beside_much_data() {
         let budget = MemoryBudget::new(LIMIT);
         for (state, staged, expected) in [(0, 0, 32), (128, 0, 32), (164, 0, 20), (140, 84, 32)] {
-            budget.record_state(state << 20, staged << 20);
+            budget.record_state(state << 20, staged << 20, 0);
             assert_eq!(budget.max_response() >> 20, expected, "{state} {staged}");
         }
     }
@@ -486,7 +493,7 @@ mod tests {
         const LIMIT: usize = 64 << 30;
         let budget = MemoryBudget::new(LIMIT);
         assert!(budget.has_room_for(LIMIT / 2));
-        budget.record_state(LIMIT as u64 / 2, LIMIT as u64 / 2);
+        budget.record_state(0, 0, LIMIT as u64 / 2);
         assert!(!budget.has_room_for(LIMIT / 2) && budget.has_room_for(LIMIT / 4));
     }
 
@@ -508,7 +515,7 @@ mod tests {
     fn all_classes_fit_beside_the_state_and_none_is_starved() {
         let budget = &*Box::leak(Box::new(MemoryBudget::new(LIMIT)));
         for state in [0, budget.server().state(), budget.edge_state()] {
-            budget.record_state(state, 0);
+            budget.record_state(state, 0, 0);
             for first in 0..Class::ALL.len() {
                 let pools = budget.pools.iter().cycle().skip(first).take(Class::ALL.len());
                 let held: Vec<_> = pools.map(fill).collect();

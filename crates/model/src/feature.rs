@@ -113,8 +113,8 @@ pub enum Feature {
     DeniedServices,
     /// `AclCommand::BeginImport`.
     LastImport,
-    /// `PeerRequest::MeasureMemory`.
-    RestoreRoom,
+    /// `Command::StageKeys` and `PeerRequest::CheckRoom`.
+    StagedKeys,
 }
 
 impl Feature {
@@ -143,7 +143,7 @@ impl Feature {
             | ReturningServers | Surveys | BackupTime => 8,
             RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup
             | EndedApps | TakenAddress | LeaderPermissions | DeniedServices | LastImport
-            | RestoreRoom => 9,
+            | StagedKeys => 9,
         }
     }
 }
@@ -208,6 +208,7 @@ mod tests {
             (LeaderPermissions, 9),
             (DeniedServices, 9),
             (LastImport, 9),
+            (StagedKeys, 9),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

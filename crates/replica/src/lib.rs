@@ -28,7 +28,9 @@ use tokio::sync::watch;
 use remora_access::WallClock;
 use remora_lifecycle::memory;
 use remora_model::{Applied, KeyRange, Position, Revision, unix_nanos};
-use remora_state::{Changes, KeyDiff, Outcome, Proposal, SnapshotScope, State, Topic, ViewChanges};
+use remora_state::{
+    Changes, KeyDiff, Outcome, Proposal, SnapshotScope, Staging, State, Topic, ViewChanges,
+};
 
 use last_catalog::LastCatalog;
 use subscriptions::Subscriptions;
@@ -347,7 +349,8 @@ impl Writer {
     fn copy_for_readers(&self) -> Arc<State> {
         if self.is_budgeted {
             let usage = self.state.usage();
-            memory::budget().record_state(usage.total(), usage.staged);
+            let pending = self.state.staging().map_or(0, Staging::pending);
+            memory::budget().record_state(usage.total(), usage.staged, pending);
         }
         Arc::new(self.state.clone().with_wall_clock(WallClock(Some(wall_time))))
     }

@@ -20,8 +20,9 @@ use super::mvcc::key_table::KeyVersion;
 use super::mvcc::quota_usage;
 use super::mvcc::recent_revisions::RecentRevisions;
 use super::mvcc::revision_log::KeyWrite;
-use super::rows::{Key, KeyRow, Piece, Staging, Tombstone, unshared};
+use super::rows::{Key, KeyRow, Tombstone, unshared};
 use super::snapshot::head::Head;
+use super::staging::{Piece, StagedKeys, Staging};
 use super::topic::{Topic, Touch};
 use super::view::ViewChanges;
 
@@ -138,6 +139,7 @@ impl State {
             }
             Change::Staged(None) => self.staging = None,
             Change::Staged(Some(piece)) => self.apply_piece(piece),
+            Change::StagedKeys(staged) => self.apply_staged_keys(staged),
             Change::Alarm(alarm, raised) => _ = put_row(&mut self.alarms, alarm, raised.as_ref()),
             Change::Account(change) => {
                 self.accounts.apply_change(change);
@@ -303,6 +305,16 @@ impl State {
         KeyWrite { version, replaced: old }
     }
 
+    /// Like `put_key`, for a version that another table has already.
+    pub(super) fn adopt_key(&mut self, version: &Arc<KeyVersion>) {
+        let old = self.keys.insert(version.clone());
+        self.index_key(
+            &version.key,
+            old.as_ref().and_then(|old| old.row.as_ref()),
+            version.row.as_ref(),
+        );
+    }
+
     fn index_key(&mut self, key: &Key, old: Option<&Arc<KeyRow>>, row: Option<&Arc<KeyRow>>) {
         let weight = |row: &Arc<KeyRow>| quota_usage::version(key, Some(row));
         self.keys_size += row.map_or(0, weight);
@@ -340,11 +352,16 @@ impl State {
         if piece.offset == 0 {
             self.staging = None;
         }
-        let new = Staging { id: piece.id, at: piece.at, bytes: 0, pieces: OrdMap::new() };
-        let staging = self.staging.get_or_insert(new);
+        let staging = self.staging.get_or_insert(Staging { id: piece.id, ..Staging::default() });
         staging.at = piece.at;
         staging.bytes += piece.bytes.len() as u64;
         staging.pieces.insert(piece.offset, piece.bytes.clone());
+    }
+
+    fn apply_staged_keys(&mut self, staged: &StagedKeys) {
+        let Some(staging) = &mut self.staging else { return };
+        (staging.at, staging.key_memory) = (staged.at, Some(staged.memory));
+        staged.rows.iter().for_each(|(key, row)| staging.add_key(key, row));
     }
 
     /// Advances the index of every blocking query on the catalog, on sessions and on prepared

@@ -154,6 +154,7 @@ impl State {
             | Command::TokenRetire(_)
             | Command::RemoveMember(_)
             | Command::Stage { .. }
+            | Command::StageKeys(_)
             | Command::Restore { .. }
             | Command::ImportEtcd { .. }
             | Command::Replace(_)

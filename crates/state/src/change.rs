@@ -20,12 +20,14 @@ use super::claims::NameChange;
 use super::import_record::ImportRecord;
 use super::links::LinkChange;
 use super::mvcc::history::KeyEvent;
+use super::mvcc::quota_usage;
 use super::prepared_query::QueryRow;
 use super::rotation::RotationChange;
 use super::rows::{
     CheckKey, CheckRow, Identity, InstanceKey, InstanceRow, Key, KeyRow, LeaseRow, LockDelay,
-    NodeRow, Piece, SessionRow, TokenRow,
+    NodeRow, SessionRow, TokenRow,
 };
+use super::staging::{Piece, StagedKeys};
 
 /// The effect of one log entry. An entry without effect (a blank, a membership change, a command
 /// that changed nothing) still advances `applied`, so that waiters for a log position make
@@ -105,6 +107,8 @@ pub enum Change {
     Rotation(RotationChange),
     /// The Unix time of the last backup. Servers only; from feature level 8 on.
     BackupSaved(u64),
+    /// Keys of a backup that is being restored. Servers only; from feature level 9 on.
+    StagedKeys(Box<StagedKeys>),
 }
 
 impl Changes {
@@ -120,6 +124,7 @@ impl Changes {
                 change,
                 Change::Token(..)
                     | Change::Staged(_)
+                    | Change::StagedKeys(_)
                     | Change::Imported(_)
                     | Change::Password(..)
                     | Change::Secret(..)
@@ -164,6 +169,7 @@ impl Change {
         matches!(
             self,
             Change::Staged(_)
+                | Change::StagedKeys(_)
                 | Change::Checkpoint
                 | Change::Capacity(..)
                 | Change::MajorityCapacity(_)
@@ -177,6 +183,11 @@ impl Change {
         let row = match self {
             Change::Key(key, None) | Change::LockDelay(key, None) => key.len(),
             Change::Staged(Some(piece)) => piece.bytes.len(),
+            Change::StagedKeys(staged) => {
+                let sizes =
+                    staged.rows.iter().map(|(key, row)| quota_usage::version(key, Some(row)));
+                sizes.sum::<u64>() as usize
+            }
             change => change.footprint(),
         };
         size_of::<Change>() + row

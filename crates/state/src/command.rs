@@ -26,6 +26,7 @@ use super::names::NameCommand;
 use super::prepared_query::QueryDef;
 use super::rotation::RotationCommand;
 use super::rows::{Key, KeyRow, NodeDef, SessionDef, Settings, TokenDef};
+use super::staging::KeyBatch;
 use super::txn_consul::{ConsulTxnOp, ConsulTxnResult};
 use super::txn_etcd::{Txn, TxnDone};
 
@@ -202,6 +203,8 @@ pub enum Command {
     BackupSaved(u64),
     /// Changes an agent's place in the queue of a reload. Valid from `Feature::Slots` on.
     Slot(NodeId, SlotCommand),
+    /// Stages keys of a backup, after the pieces of its file. Valid from `Feature::StagedKeys` on.
+    StageKeys(Box<KeyBatch>),
 }
 
 /// What an agent may do with the locks below `RELOAD_LOCKS`, without any right to keys.
@@ -274,6 +277,7 @@ impl Command {
             },
             Command::Acl(import @ AclCommand::BeginImport(_)) => import.level(),
             Command::Slot(..) => Feature::Slots.level(),
+            Command::StageKeys(_) => Feature::StagedKeys.level(),
             Command::Link(_) => Feature::Links.level(),
             Command::Capacity(..) => Feature::Capacity.level(),
             Command::MajorityCapacity(_) => Feature::MajorityQuota.level(),

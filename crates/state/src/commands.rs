@@ -207,6 +207,7 @@ fn evaluate(
         Command::Name(command) => names::evaluate(change_set, at.term, command),
         Command::TokenRetire(id) => join_tokens::retire(change_set, *id),
         Command::Stage { id, offset, bytes } => restore::stage(change_set, *id, *offset, bytes),
+        Command::StageKeys(batch) => restore::stage_keys(change_set, batch),
         Command::Restore { id, lineage } => restore::restore(change_set, *id, *lineage),
         Command::ImportEtcd { id, lineage, force } => {
             import::import_etcd(change_set, *id, *lineage, *force, None)

@@ -13,6 +13,7 @@ use crate::mvcc::history::History;
 use crate::mvcc::quota_usage;
 use crate::prepared_query::QueryRow;
 use crate::rows::{CheckRow, InstanceRow, NodeRow};
+use crate::staging::Staging;
 
 /// What a version of a key, a lease and a session take beyond their size for the quota. The last
 /// two include the set of their keys, and their deadline.
@@ -104,7 +105,7 @@ impl State {
             access: self.acl.footprint() + self.accounts.footprint(),
             versions: self.history.as_ref().map_or(0, |history| self.old_versions(history)),
             tombstones: self.tombstones_size,
-            staged: self.staging.as_ref().map_or(0, |staging| staging.bytes),
+            staged: self.staging.as_ref().map_or(0, Staging::held),
             value_discount: self.value_discount,
         }
     }
@@ -118,10 +119,15 @@ impl State {
 
 /// Returns what is left of a value's length if it counts as half of its block of memory.
 pub(crate) fn value_discount(value: &[u8]) -> u64 {
+    value.len() as u64 - block_size(value) / 2
+}
+
+/// Returns the memory that the allocator takes for a value.
+pub(crate) fn block_size(value: &[u8]) -> u64 {
     const PAGE: usize = 4096;
     // The allocator has four block sizes per power of two. Untouched pages of a block are free.
     let step = (value.len().next_power_of_two() / 8).clamp(1, PAGE);
-    (value.len() - value.len().next_multiple_of(step) / 2) as u64
+    value.len().next_multiple_of(step) as u64
 }
 
 pub(crate) fn tombstone(key: &[u8]) -> u64 {

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `decode_depth`, `interpolation`, `topic`, `tree` | building blocks |
 //! | `alarms`, `autopilot`, `claims`, `fields`, `import_record`, `import_summary`, `rotation`, `rows`, `scope` | rows |
-//! | `State`, `capacity`, `catalog`, `change`, `footprint`, `held_keys`, `links`, `mvcc`, `prepared_query` | the tables, with their lookups and sizes |
+//! | `State`, `capacity`, `catalog`, `change`, `footprint`, `held_keys`, `links`, `mvcc`, `prepared_query`, `staging` | the tables, with their lookups and sizes |
 //! | `command`, `names`, `scan_budget`, `service_limit`, `space_effect`, `txn_consul`, `txn_etcd` | requests and their outcomes |
 //! | `datacenter`, `history_query`, `key_diff`, `mirror`, `response_size`, `size_limits` | further queries |
 //! | `authorize`, `authorize_catalog`, `unprivileged` | what a caller may do |
@@ -60,6 +60,7 @@ mod service_limit;
 mod size_limits;
 mod snapshot;
 mod space_effect;
+mod staging;
 mod topic;
 mod tree;
 mod txn_consul;
@@ -140,14 +141,16 @@ pub use prepared_query::execute::{Failover, is_near_agent, near};
 pub use prepared_query::{QueryDef, QueryRejected, QueryRow, QueryTarget, QueryTemplate};
 pub use rows::{
     Behavior, CheckKey, CheckRow, HistoryMark, Identity, InstanceKey, InstanceRow, Key, KeyRow,
-    LeaseRow, Lock, LockDelay, NodeDef, NodeRow, Piece, ServiceCheck, SessionDef, SessionRow,
-    Settings, Staging, TokenDef, TokenRow, Tombstone,
+    LeaseRow, Lock, LockDelay, NodeDef, NodeRow, ServiceCheck, SessionDef, SessionRow, Settings,
+    TokenDef, TokenRow, Tombstone,
 };
 pub use scope::{Extent, SnapshotScope, View};
 pub use size_limits::SizeLimits;
 pub use snapshot::backup::{BackupError, BackupHead, BackupReader, BackupSummary, backup_end};
 pub use snapshot::format::{Decoder, SnapshotError};
 pub use space_effect::SpaceEffect;
+pub use staging::split::RestoreCost;
+pub use staging::{KeyBatch, KeyMemory, Piece, StagedKeys, Staging};
 pub use topic::Topic;
 pub use txn_consul::{
     CheckPut, ConsulTxnOp, ConsulTxnResult, ConsulTxnRow, KeyOp, KeyPut, OpError, OpFailure, RowOp,

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use remora_model::{
@@ -365,25 +364,4 @@ impl CheckKey {
     pub fn new(node: &Folded, id: &str) -> CheckKey {
         CheckKey { node: node.clone(), id: id.into() }
     }
-}
-
-/// The staged pieces of a backup. Only servers have them.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Staging {
-    pub id: u128,
-    /// The cluster time of the last piece.
-    pub at: ClusterTime,
-    /// The number of bytes so far.
-    pub bytes: u64,
-    /// The pieces by their offset.
-    pub pieces: OrdMap<u64, Bytes>,
-}
-
-/// One piece of a staged backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Piece {
-    pub id: u128,
-    pub at: ClusterTime,
-    pub offset: u64,
-    pub bytes: Bytes,
 }

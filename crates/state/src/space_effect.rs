@@ -78,6 +78,7 @@ impl Command {
             | Command::PolicyTokenPut(..)
             | Command::TokenRetire(_)
             | Command::Stage { .. }
+            | Command::StageKeys(_)
             | Command::Restore { .. }
             | Command::ImportEtcd { .. }
             | Command::Replace(_)

@@ -37,6 +37,7 @@ mod sessions;
 mod slots;
 mod snapshots;
 mod spent_tokens;
+mod staging;
 mod summaries;
 mod table;
 mod tokens;

@@ -83,7 +83,7 @@ impl Relay {
             PeerRequest::CheckReachable(_)
             | PeerRequest::AdoptAuthority(_)
             | PeerRequest::OpenSurvey(_)
-            | PeerRequest::MeasureMemory
+            | PeerRequest::CheckRoom(_)
             | PeerRequest::Join(_)
             | PeerRequest::LoginJoin(_)
             | PeerRequest::CheckJoin(_)

@@ -1,17 +1,15 @@
 //! Imports etcd's data: checks it against the current state, stages it in the log, then applies it
 //! with one command.
 
-use bytes::Bytes;
-
 use remora_lifecycle::{rng, run_blocking};
 use remora_model::Feature;
 use remora_state::{
-    AccessAfterRestore, BackupError, BackupReader, Command, CommandRejected, ImportId,
-    ImportRejected, ImportSummary, Outcome, Replacement, ReplacementSource, Safeguards, State,
+    AccessAfterRestore, BackupError, Command, CommandRejected, ImportId, ImportRejected,
+    ImportSummary, Outcome, Replacement, ReplacementSource, Safeguards,
 };
 
-use super::restore::decode_within_memory;
-use super::staged_upload::{StagedUpload, staging_failure};
+use super::staged_upload::{StagedUpload, StagingError, staging_failure};
+use super::uploaded_backup::UploadedBackup;
 use super::{Cluster, Consistency};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::{ProposeError, ReadError};
@@ -51,10 +49,21 @@ pub struct ImportOptions {
 impl From<BackupError> for ImportError {
     fn from(error: BackupError) -> ImportError {
         match error {
-            BackupError::OverCapacity(_) | BackupError::NoRoom | BackupError::NoRoomToRead => {
-                ImportRejected::Invalid(error.to_string()).into()
-            }
+            BackupError::OverCapacity(_)
+            | BackupError::NoRoom
+            | BackupError::NoRoomToRead
+            | BackupError::NoDisk
+            | BackupError::InProgress => ImportRejected::Invalid(error.to_string()).into(),
             error => ImportError::Encoding(error),
+        }
+    }
+}
+
+impl From<StagingError> for ImportError {
+    fn from(error: StagingError) -> ImportError {
+        match error {
+            StagingError::Refused(refusal) => refusal.into(),
+            StagingError::Propose(error) => ImportError::Staging(error),
         }
     }
 }
@@ -70,14 +79,12 @@ impl From<CommandRejected> for ImportError {
 }
 
 impl Cluster {
-    /// Returns what the import of `EtcdData::into_backup`'s bytes would change. Writes nothing to
-    /// the log. Must be called on a server.
+    /// Returns what the import of etcd's data would change. Writes nothing to the log.
     pub async fn preview_import(
         &self,
-        data: &[Bytes],
+        data: &UploadedBackup,
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
-        let taken = self.measure_servers(data.iter().map(|it| it.len() as u64).sum()).await.taken;
         self.read(Consistency::Linearizable).await?;
         let state = self.snapshot();
         if !state.supports(Feature::EtcdImport) {
@@ -89,20 +96,17 @@ impl Cluster {
         } else {
             AccessAfterRestore::Current
         };
-        let data = data.to_vec();
-        let preview = move || {
-            let imported = decode(&data, BackupReader::for_upload(&state, taken))?;
-            Ok(state.preview_import(&imported, options.force, &safeguards, access)?)
-        };
+        let imported = data.state.clone();
+        let preview =
+            move || Ok(state.preview_import(&imported, options.force, &safeguards, access)?);
         run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
     }
 
-    /// Imports `EtcdData::into_backup`'s bytes, in pieces of the log: all of them or nothing. Must be
-    /// called on a server.
+    /// Imports etcd's data: all of it or nothing.
     pub async fn import_etcd(
         &self,
         requester: &AuthenticatedCaller,
-        data: Vec<Bytes>,
+        data: UploadedBackup,
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
         // The command decides again, but data that would be refused need not enter the log.
@@ -140,12 +144,10 @@ impl Cluster {
     async fn stage_and_import(
         &self,
         upload: &mut StagedUpload<'_>,
-        data: Vec<Bytes>,
+        data: UploadedBackup,
         options: ImportOptions,
     ) -> Result<ImportSummary, ImportError> {
-        for piece in data {
-            upload.push(piece).await.map_err(ImportError::Staging)??;
-        }
+        upload.stage(data).await?;
         let id = upload.id;
         let (lineage, force) = (rng::random(), options.force);
         let command = if self.snapshot().supports(Feature::Replace) {
@@ -166,9 +168,4 @@ impl Cluster {
             }
         }
     }
-}
-
-fn decode(data: &[Bytes], mut reader: BackupReader) -> Result<State, BackupError> {
-    data.iter().try_for_each(|piece| decode_within_memory(&mut reader, piece))?;
-    reader.finish().map(|(_, state)| state)
 }

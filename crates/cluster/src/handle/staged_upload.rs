@@ -10,14 +10,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use remora_model::limits;
 use remora_state::{Command, CommandRejected, Outcome, State};
 
 use super::Cluster;
+use super::uploaded_backup::{UploadedBackup, run_aside};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::ProposeError;
+use crate::peer::messages::health::Room;
 
 /// Maximum time for a server to apply the largest backup.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// Why a backup was not staged. No data has changed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StagingError {
+    #[error(transparent)]
+    Refused(#[from] CommandRejected),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
 
 /// The pieces that one caller stages under one id.
 pub(super) struct StagedUpload<'a> {
@@ -26,41 +38,58 @@ pub(super) struct StagedUpload<'a> {
     /// may have had an older state than the log.
     pub requester: &'a AuthenticatedCaller,
     pub id: u128,
-    /// The number of bytes that are staged.
-    pub offset: u64,
     /// True once a piece was proposed. It may be staged even if the proposal failed.
     has_proposed: bool,
 }
 
 impl<'a> StagedUpload<'a> {
     pub fn new(cluster: &'a Cluster, requester: &'a AuthenticatedCaller, id: u128) -> Self {
-        StagedUpload { cluster, requester, id, offset: 0, has_proposed: false }
+        StagedUpload { cluster, requester, id, has_proposed: false }
     }
 
-    /// Stages the next piece.
-    pub async fn push(
-        &mut self,
-        bytes: Bytes,
-    ) -> Result<Result<(), CommandRejected>, ProposeError> {
-        let len = bytes.len() as u64;
-        let command = Command::Stage { id: self.id, offset: self.offset, bytes };
-        self.has_proposed = true;
-        if let Outcome::Refused(refusal) = self.cluster.propose_for(self.requester, command).await?
-        {
-            return Ok(Err(refusal));
+    /// Stages a backup, and checks again that the command which applies it will fit.
+    pub async fn stage(&mut self, backup: UploadedBackup) -> Result<(), StagingError> {
+        let UploadedBackup { state, cost, turn: _turn } = backup;
+        let (target, id) = (self.cluster.snapshot(), self.id);
+        let split = run_aside(move || target.split_for_staging(*state, id, cost)).await;
+        let (file, batches) = split.map_err(refusal)?.map_err(refusal)?;
+        self.stage_file(file).await?;
+        for batch in batches {
+            self.propose(Command::StageKeys(Box::new(batch))).await?;
         }
-        self.offset += len;
-        Ok(Ok(()))
+        // Clients may have taken memory meanwhile. Each server knows what the command will take.
+        self.cluster.check_room(Room::default(), Room::default()).await.map_err(refusal)
+    }
+
+    pub async fn stage_file(&mut self, file: Bytes) -> Result<(), StagingError> {
+        let mut offset = 0;
+        for piece in file.chunks(limits::RESTORE_CHUNK) {
+            self.propose(Command::Stage { id: self.id, offset, bytes: file.slice_ref(piece) })
+                .await?;
+            offset += piece.len() as u64;
+        }
+        Ok(())
+    }
+
+    async fn propose(&mut self, command: Command) -> Result<(), StagingError> {
+        self.has_proposed = true;
+        match self.cluster.propose_for(self.requester, command).await? {
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Deletes the staged pieces, if that is possible now. The upload can then start again.
-    pub async fn discard(&mut self) {
+    pub async fn discard(&self) {
         // No other upload can have staged anything under this id.
         if self.has_proposed {
             self.cluster.unstage(self.id).await;
         }
-        self.offset = 0;
     }
+}
+
+fn refusal(error: impl ToString) -> StagingError {
+    CommandRejected::Restore(error.to_string()).into()
 }
 
 impl Cluster {

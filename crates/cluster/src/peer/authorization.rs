@@ -154,7 +154,7 @@ fn is_open(caller: PeerKind, channel: RpcChannel, request_kind: RequestKind) -> 
             RequestKind::Admin
             | RequestKind::AdoptAuthority
             | RequestKind::OpenSurvey
-            | RequestKind::MeasureMemory
+            | RequestKind::CheckRoom
             | RequestKind::CheckReachable
             | RequestKind::ReportChecksum,
         ) => caller == PeerKind::Server,
@@ -202,7 +202,7 @@ fn describe(request_kind: RequestKind) -> &'static str {
         RequestKind::ReportChecksum => "a checksum report",
         RequestKind::ReportProblems => "a report of problems",
         RequestKind::OpenSurvey => "a survey",
-        RequestKind::MeasureMemory => "a measurement of the memory",
+        RequestKind::CheckRoom => "a check of the room for a restore",
         RequestKind::AnswerSurvey => "an answer to a survey",
         RequestKind::CheckPermissions => "a check of permissions",
         RequestKind::ReadHistory => "a read of past revisions",
@@ -347,6 +347,7 @@ fn permission_for(command: &Command) -> CommandPermission {
         | Command::PolicyTokenPut { .. }
         | Command::TokenRetire(_)
         | Command::Stage { .. }
+        | Command::StageKeys(_)
         | Command::Unstage(_)
         | Command::Close(..)
         | Command::ImportEtcd { .. }

@@ -20,7 +20,7 @@ use super::messages::auth::{
 };
 use super::messages::checksum::{ChecksumReport, ChecksumVerdict};
 use super::messages::denial::Denial;
-use super::messages::health::{Liveness, RestoreMemory, ServerReport};
+use super::messages::health::{Liveness, Room, ServerReport, Shortage};
 use super::messages::join::{AnyJoinRequest, JoinPreview, JoinRefusal, JoinResponse};
 use super::messages::{
     FollowedKeys, Forwarding, Heartbeat, PeerInfo, PeerRequest, PeerResponse, ReadIndex,
@@ -251,9 +251,9 @@ pub fn check_permissions(permissions: Vec<WritePermission>, reach: Forwarding) -
     })
 }
 
-pub fn measure_memory() -> Call<RestoreMemory> {
-    Call::new(PeerRequest::MeasureMemory, |response| match response {
-        PeerResponse::Memory(memory) => Some(memory),
+pub fn check_room(room: Room) -> Call<Shortage> {
+    Call::new(PeerRequest::CheckRoom(room), |response| match response {
+        PeerResponse::Shortage(shortage) => Some(shortage),
         _ => None,
     })
 }

@@ -74,7 +74,7 @@ impl Delivery {
             PeerRequest::Admin(_)
             | PeerRequest::AdoptAuthority(_)
             | PeerRequest::OpenSurvey(_)
-            | PeerRequest::MeasureMemory
+            | PeerRequest::CheckRoom(_)
             | PeerRequest::CheckReachable(_)
             | PeerRequest::ReportChecksum(_)
             | PeerRequest::Join(_)

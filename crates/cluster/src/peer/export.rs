@@ -132,8 +132,10 @@ impl ScanLimiter {
         // only counted.
         let len = self.run(state.clone(), measure).await? + sealed_authority.len() as u64;
         let pieces = written(limits::BACKUP_CHUNK, move |out| {
-            let _permits = (permit, memory);
-            state.back_up_with(&sealed_authority, out)
+            let result = state.back_up_with(&sealed_authority, out);
+            // In this order, because a restore waits for the permit and then measures the memory.
+            drop((state, permit, memory));
+            result
         });
         let pieces = cut_off_by(until_memory_is_needed(replica.clone(), size), pieces);
         Ok(Backup { len, pieces: pieces.map(Ok).boxed() })
@@ -153,9 +155,11 @@ async fn until_memory_is_needed(replica: Replica, size: u64) {
     // A stalled download must end before writes are refused. But a server that is always short of
     // memory still needs its backups.
     let resident = budget.resident();
-    while !is_needed_by_restore() && !budget.has_run_short_since(resident) {
+    let is_needed = |_: &_| is_needed_by_restore() || budget.has_run_short_since(resident);
+    tokio::select! {
         // The sender lives as long as the replica.
-        let _ = applied.changed().await;
+        _ = applied.wait_for(is_needed) => {}
+        () = budget.backups.until_evicted() => {}
     }
     tracing::warn!("aborting the download of a backup: newer data needs its memory");
 }

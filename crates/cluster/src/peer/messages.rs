@@ -142,8 +142,8 @@ pub enum PeerRequest {
         permissions: Vec<WritePermission>,
         reach: Forwarding,
     },
-    /// Asks a server how much memory it has for a restore. Valid from `Feature::RestoreRoom` on.
-    MeasureMemory,
+    /// Asks a server whether it has room for a restore. Valid from `Feature::StagedKeys` on.
+    CheckRoom(health::Room),
 }
 
 /// Discriminant of [`PeerRequest`], with the same order. Every request begins with it on the wire.
@@ -177,7 +177,7 @@ pub enum RequestKind {
     OpenSurvey,
     AnswerSurvey,
     CheckPermissions,
-    MeasureMemory,
+    CheckRoom,
 }
 
 /// Response to a [`PeerRequest`].
@@ -230,7 +230,7 @@ pub enum PeerResponse {
     Recorded,
     /// For each permission of the request, whether it holds.
     Permitted(Vec<bool>),
-    Memory(health::RestoreMemory),
+    Shortage(health::Shortage),
 }
 
 /// Result of comparing a join token with the one that a member has joined with.

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 use super::join_server::is_reachable;
 use super::leader::consistency_check;
 use super::propagation::is_sent_everywhere;
-use super::{Server, liveness, rotation};
+use super::{Server, liveness, restore_room, rotation};
 use crate::peer::error::ProposeError;
 use crate::peer::messages::auth::Secret;
 use crate::peer::messages::denial::Denial;
@@ -97,8 +97,8 @@ impl Server {
                 PeerResponse::Recorded
             }
             PeerRequest::AdoptAuthority(bundle) => rotation::adopt(self, &bundle).await,
-            PeerRequest::MeasureMemory => {
-                PeerResponse::Memory(super::restore_room::measure(&self.replica.snapshot()))
+            PeerRequest::CheckRoom(room) => {
+                PeerResponse::Shortage(restore_room::shortage(self, room).await)
             }
             PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.

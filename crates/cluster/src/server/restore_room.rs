@@ -1,47 +1,98 @@
-//! Measures the memory that a restore or an import finds taken. Every server applies it, so the one with
-//! the busiest clients decides whether it fits.
+//! Decides whether the servers have room for a restore or an import, beside their data and clients.
+//!
+//! A server that runs out of memory is killed, so each one must have enough. One that runs out of disk
+//! only falls behind, so a majority suffices.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 
-use remora_lifecycle::{block_in_place, memory};
-use remora_model::Feature;
-use remora_state::State;
+use remora_lifecycle::memory;
+use remora_model::{Feature, NodeId};
+use remora_state::BackupError;
 
 use super::Server;
 use crate::peer::calls;
-use crate::peer::messages::health::RestoreMemory;
+use crate::peer::messages::health::{Room, Shortage};
 
 /// A server that does not answer is probably down, and applies the restore before it has clients again.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Measures this process.
-pub fn measure(state: &State) -> RestoreMemory {
-    let budget = memory::budget();
-    let room = budget.server().two_states();
+/// Returns what this server lacks of `room`.
+pub async fn shortage(server: &Server, room: Room) -> Shortage {
+    let (budget, state) = (memory::budget(), server.replica.snapshot());
     // A smaller server must limit no other. It stays behind if the restore does not fit.
-    if state.is_below_majority(room) {
-        return RestoreMemory::UNLIMITED;
+    let is_smaller = state.is_below_majority(budget.server().two_states());
+    let live = state.usage().live();
+    drop(state);
+    let has_disk = server.raft.disk_usage().is_none_or(|disk| disk.can_stage(live, room.disk));
+    Shortage {
+        lacks_memory: !is_smaller && !budget.make_room_for(room.memory as usize).await,
+        lacks_disk: room.disk > 0 && !has_disk,
     }
-    let surplus = state.majority_capacity().map_or(0, |it| room.saturating_sub(it.restore));
-    let staged = state.usage().staged;
-    let taken = block_in_place(|| budget.in_use()).saturating_sub(staged + surplus);
-    RestoreMemory { taken, spare: budget.room_to_restore() + staged }
 }
 
-/// Returns the worst figures of the other servers.
-pub async fn measure_others(server: &Server) -> RestoreMemory {
+/// Fails unless this server has the room `own`, and the others have `others`.
+pub async fn check(server: &Server, own: Room, others: Room) -> Result<(), BackupError> {
     let state = server.replica.snapshot();
-    let others = state.servers().filter(|it| it.id != server.id());
-    let others = others.filter(|_| state.supports(Feature::RestoreRoom));
-    let addresses = Vec::from_iter(others.filter_map(|it| server.peer_addresses.addr(it.id)));
+    let ids = state.servers().map(|member| member.id).filter(|id| *id != server.id());
+    // Servers of the last release cannot be asked, and are taken to be like this one.
+    let can_ask = state.supports(Feature::StagedKeys);
+    let ids: Vec<NodeId> = ids.filter(|_| can_ask).collect();
     drop(state);
-    let call = calls::measure_memory();
-    let answers = addresses.into_iter().map(|addr| call.send(&server.pool, addr, TIMEOUT));
-    join_all(answers)
-        .await
-        .into_iter()
-        .flatten()
-        .fold(RestoreMemory::UNLIMITED, RestoreMemory::worse)
+    let call = calls::check_room(others);
+    let ask = async |id: NodeId| {
+        let addr = server.peer_addresses.addr(id)?;
+        Some((id, call.send(&server.pool, addr, TIMEOUT).await.ok()?))
+    };
+    let answers: Vec<_> = join_all(ids.into_iter().map(ask)).await.into_iter().flatten().collect();
+    decide((server.id(), shortage(server, own).await), &answers, &server.cluster_status().voters)
+}
+
+/// `others` has the servers that have answered.
+fn decide(
+    own: (NodeId, Shortage),
+    others: &[(NodeId, Shortage)],
+    voters: &[NodeId],
+) -> Result<(), BackupError> {
+    let all = others.iter().chain([&own]);
+    if all.clone().any(|(_, shortage)| shortage.lacks_memory) {
+        return Err(BackupError::NoRoom);
+    }
+    let answered = all.filter(|(id, _)| voters.contains(id));
+    let short = answered.clone().filter(|(_, shortage)| shortage.lacks_disk).count();
+    let loses_quorum = short > 0 && answered.count() - short <= voters.len() / 2;
+    // This server must apply the command to learn its outcome.
+    if own.1.lacks_disk || loses_quorum { Err(BackupError::NoDisk) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_servers_need_the_memory_and_a_majority_the_disk() {
+        // A character is a voter, and the first has the upload: `m` lacks memory, `d` disk, `-` is down.
+        for (servers, expected) in [
+            ("...", Ok(())),
+            ("..m", Err(BackupError::NoRoom)),
+            ("..d", Ok(())),
+            ("..-", Ok(())),
+            (".--", Ok(())),
+            ("d..", Err(BackupError::NoDisk)),
+            (".dd", Err(BackupError::NoDisk)),
+            (".d-", Err(BackupError::NoDisk)),
+            ("...dd", Ok(())),
+        ] {
+            let servers = (1..).map(NodeId).zip(servers.chars());
+            let voters: Vec<_> = servers.clone().map(|(id, _)| id).collect();
+            let answers: Vec<_> = servers
+                .filter(|(_, kind)| *kind != '-')
+                .map(|(id, kind)| {
+                    (id, Shortage { lacks_memory: kind == 'm', lacks_disk: kind == 'd' })
+                })
+                .collect();
+            assert_eq!(decide(answers[0], &answers[1..], &voters), expected, "{answers:?}");
+        }
+    }
 }

@@ -123,6 +123,12 @@ fn commands() -> [(&'static str, Vec<Command>); 5] {
         Command::TokenPut(TokenPut { def, ttl: None, uses: None }),
         Command::TokenRetire(TokenId(1)),
         Command::Stage { id: 1, offset: 0, bytes: Bytes::new() },
+        Command::StageKeys(Box::new(remora_state::KeyBatch {
+            id: 1,
+            offset: 0,
+            rows: Vec::new(),
+            pending: 0,
+        })),
         Command::Unstage(1),
         Command::Close(remora_state::CloseOn::Start, Box::default()),
         Command::Restore { id: 1, lineage: 1 },
@@ -412,7 +418,12 @@ fn each_request_is_permitted_only_to_its_kinds_of_peer_and_channels() {
     };
     let permissions = |reach| PeerRequest::CheckPermissions { permissions: Vec::new(), reach };
     let all: [(&str, PeerRequest, &[RpcChannel], &[PeerKind]); 21] = [
-        ("memory", PeerRequest::MeasureMemory, &[RpcChannel::Control], &[PeerKind::Server]),
+        (
+            "room",
+            PeerRequest::CheckRoom(Default::default()),
+            &[RpcChannel::Control],
+            &[PeerKind::Server],
+        ),
         ("permissions", permissions(Forwarding::Cluster), &[RpcChannel::Control], &KINDS[2..]),
         (
             "permissions at the leader",

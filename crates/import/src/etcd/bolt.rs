@@ -53,14 +53,18 @@ struct Meta {
 /// The location of a bucket's entries.
 pub(super) enum Bucket {
     Page(u64),
-    Inline(Vec<u8>),
+    /// The bytes of a page, and their offset in the file.
+    Inline(Vec<u8>, u64),
 }
 
 impl Bucket {
     /// Parses the value of an entry of the root bucket.
-    pub(super) fn parse(value: &[u8]) -> Result<Bucket, Error> {
-        match u64_at(value, 0)? {
-            0 => Ok(Bucket::Inline(value.get(HEADER..).ok_or(INVALID_PAGE)?.to_vec())),
+    pub(super) fn parse(entry: Entry<'_>) -> Result<Bucket, Error> {
+        match u64_at(entry.value, 0)? {
+            0 => {
+                let page = entry.value.get(HEADER..).ok_or(INVALID_PAGE)?;
+                Ok(Bucket::Inline(page.to_vec(), entry.offset + HEADER as u64))
+            }
             page => Ok(Bucket::Page(page)),
         }
     }
@@ -88,14 +92,14 @@ impl<'a> Database<'a> {
     pub(super) fn for_each(
         &mut self,
         bucket: Bucket,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
+        mut visit: impl FnMut(Entry<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut pending = vec![bucket];
         let mut previous = Vec::new();
         while let Some(next) = pending.pop() {
-            let page = match next {
-                Bucket::Page(id) => self.read_page(id)?,
-                Bucket::Inline(page) => page,
+            let (page, offset) = match next {
+                Bucket::Page(id) => (self.read_page(id)?, id * self.meta.page_size),
+                Bucket::Inline(page, offset) => (page, offset),
             };
             let count = usize::from(u16::from_le_bytes(array_at(&page, 10)?));
             match u16::from_le_bytes(array_at(&page, 8)?) {
@@ -105,12 +109,12 @@ impl<'a> Database<'a> {
                     }
                 }
                 LEAF => {
-                    for (key, value) in leaf_entries(&page, count)? {
-                        if key <= previous.as_slice() {
+                    for entry in leaf_entries(&page, offset, count)? {
+                        if entry.key <= previous.as_slice() {
                             return Err(Error::Damaged("its keys are out of order"));
                         }
-                        key.clone_into(&mut previous);
-                        visit(key, value)?;
+                        entry.key.clone_into(&mut previous);
+                        visit(entry)?;
                     }
                 }
                 _ => return Err(INVALID_PAGE),
@@ -158,10 +162,15 @@ impl Meta {
     }
 }
 
-/// A key and its value.
-type Entry<'a> = (&'a [u8], &'a [u8]);
+#[derive(Clone, Copy)]
+pub(super) struct Entry<'a> {
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    /// Where the value begins in the file.
+    pub offset: u64,
+}
 
-fn leaf_entries(page: &[u8], count: usize) -> Result<Vec<Entry<'_>>, Error> {
+fn leaf_entries(page: &[u8], page_offset: u64, count: usize) -> Result<Vec<Entry<'_>>, Error> {
     let mut entries = Vec::new();
     // bbolt writes the entries after the elements, without gaps.
     let mut rest = page.get((count + 1) * HEADER..).ok_or(INVALID_PAGE)?;
@@ -171,8 +180,9 @@ fn leaf_entries(page: &[u8], count: usize) -> Result<Vec<Entry<'_>>, Error> {
             return Err(INVALID_PAGE);
         }
         let key = rest.split_off(..field(8)?).ok_or(INVALID_PAGE)?;
+        let offset = page_offset + (page.len() - rest.len()) as u64;
         let value = rest.split_off(..field(12)?).ok_or(INVALID_PAGE)?;
-        entries.push((key, value));
+        entries.push(Entry { key, value, offset });
     }
     Ok(entries)
 }

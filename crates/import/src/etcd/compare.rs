@@ -50,7 +50,7 @@ pub(super) struct Baseline {
 impl Baseline {
     pub(super) fn of(snapshot: &Snapshot) -> Baseline {
         Baseline {
-            bounds: page_bounds(&snapshot.keys),
+            bounds: page_bounds(snapshot.keys.iter().map(|(key, record)| (key, record.len))),
             leases: snapshot.leases.iter().map(|lease| lease.id).collect(),
             auth_status: (snapshot.auth_enabled, snapshot.auth_revision),
         }
@@ -121,17 +121,17 @@ impl Side<'_> {
 
 /// Returns the bounds of ranges that cover all possible keys and are about a page each. etcd counts
 /// all keys of a range whatever the limit, so pages with an open end would take quadratic time.
-fn page_bounds(keys: &[KeyValue]) -> Vec<Bytes> {
+fn page_bounds<'a>(keys: impl IntoIterator<Item = (&'a Bytes, usize)>) -> Vec<Bytes> {
     // As a start this is the first possible key, and as an end it means no end.
     let outermost = Bytes::from_static(&[0]);
     let mut bounds = vec![outermost.clone()];
     let mut size = 0;
-    for entry in keys {
+    for (key, encoded_len) in keys {
         if size >= PAGE_BYTES {
-            bounds.push(entry.key.clone());
+            bounds.push(key.clone());
             size = 0;
         }
-        size += entry.encoded_len().max(PAGE_BYTES / PAGE_KEYS + 1);
+        size += encoded_len.max(PAGE_BYTES / PAGE_KEYS + 1);
     }
     bounds.push(outermost);
     bounds
@@ -279,13 +279,11 @@ mod tests {
 
     #[test]
     fn pages_cover_all_possible_keys() {
-        let value = Bytes::from(vec![0; PAGE_BYTES / 2]);
-        let entry = |key: &'static str| KeyValue {
-            key: key.into(),
-            value: value.clone(),
-            ..KeyValue::default()
-        };
-        assert_eq!(page_bounds(&[]), ["\0", "\0"]);
-        assert_eq!(page_bounds(&["a", "b", "c", "d", "e"].map(entry)), ["\0", "c", "e", "\0"]);
+        let keys = ["a", "b", "c", "d", "e"].map(Bytes::from);
+        assert_eq!(page_bounds([]), ["\0", "\0"]);
+        assert_eq!(
+            page_bounds(keys.iter().map(|key| (key, PAGE_BYTES / 2))),
+            ["\0", "c", "e", "\0"]
+        );
     }
 }

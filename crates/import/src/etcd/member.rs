@@ -88,7 +88,7 @@ impl Member<'_> {
     /// Returns a digest of the cluster's id, which is itself a hash, and of its keys at `revision`.
     /// The id is not enough: etcd derives it from its flags, so all with the default flags share one.
     pub(super) async fn source_digest(&self, snapshot: &Snapshot, revision: i64) -> Result<u32> {
-        Ok(self.read_header().await?.cluster_id as u32 ^ snapshot.digest_at(revision))
+        Ok(self.read_header().await?.cluster_id as u32 ^ snapshot.digest_at(revision)?)
     }
 
     async fn read_header(&self) -> Result<ResponseHeader> {
@@ -170,7 +170,11 @@ mod tests {
 
     #[test]
     fn a_stale_or_unverified_snapshot_is_refused() {
-        let snapshot = |has_checksum| Snapshot { has_checksum, revision: 7, ..Default::default() };
+        let snapshot = |has_checksum| {
+            let mut snapshot = crate::etcd::snapshot::tests::sample();
+            (snapshot.has_checksum, snapshot.revision) = (has_checksum, 7);
+            snapshot
+        };
         assert!(check_current(&snapshot(true), 7).is_ok());
         assert!(check_current(&snapshot(true), 8).is_err());
         assert!(check_current(&snapshot(false), 7).is_err());

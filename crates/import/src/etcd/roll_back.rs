@@ -15,7 +15,7 @@ use remora_text::units::count;
 
 use super::compare::{Side, diff_accounts, key_name};
 use super::member::{Member, fetch_snapshot};
-use super::snapshot::PERMANENT_BITS;
+use super::snapshot::{PERMANENT_BITS, Snapshot};
 use super::{Connection, use_login};
 use crate::report::{Report, omitted};
 use crate::{Console, check_rollback, usage};
@@ -41,7 +41,7 @@ pub async fn roll_back(
     let AgentStatus { revision, imported_revision, imported_source, .. } =
         api.status().await?.value;
     let source = member.source_digest(&snapshot, imported_revision.unwrap_or_default()).await?;
-    let theirs = by_name(snapshot.keys);
+    let theirs = current_keys(&snapshot)?;
     let is_source = |imported: &i64| match imported_source.map(|recorded| recorded ^ source) {
         _ if *imported > snapshot.revision => false,
         Some(0) => true,
@@ -122,7 +122,7 @@ pub async fn roll_back(
 
     member.log_in(connection.login.as_ref()).await?;
     check_put(&member, &smallest).await.context("the keys were copied, but etcd refuses writes")?;
-    let theirs = by_name(member.snapshot().await?.keys);
+    let theirs = current_keys(&member.snapshot().await?)?;
     let ours = read(&api).await?;
     for key in BTreeSet::from_iter(ours.keys().chain(theirs.keys())) {
         let has_expired =
@@ -165,6 +165,10 @@ fn later_writes<'a>(
 async fn read(api: &Client) -> Result<Keys> {
     let outermost = Bytes::from_static(&[0]);
     Side::Remora(api).keys(&outermost, &outermost, PAGE_KEYS).await
+}
+
+fn current_keys(snapshot: &Snapshot) -> Result<Keys> {
+    Ok(by_name(snapshot.entries().collect::<Result<_, _>>()?))
 }
 
 fn by_name(keys: Vec<KeyValue>) -> Keys {

@@ -1,4 +1,6 @@
 //! Verifies a snapshot of etcd 3.4 to 3.6, and extracts the current data from its history.
+//!
+//! Values and history stay in the file, because a restore may run beside a server, within its memory limit.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
@@ -10,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use remora_etcd_proto::KeyValue;
 use remora_etcd_proto::authpb::{Permission, UserAddOptions};
 
-use super::bolt::{Bucket, Database, Error, MAGIC_END, has_magic, read_at};
+use super::bolt::{Bucket, Database, Entry, Error, MAGIC_END, has_magic, read_at};
 
 const CHECKSUM: u64 = 32;
 /// A database's size is a multiple of this, which is how etcd detects a checksum after it.
@@ -18,13 +20,14 @@ const SECTOR: u64 = 512;
 const CHUNK_SIZE: usize = 256 * 1024;
 const INVALID_RECORD: Error = Error::Damaged("a record is invalid");
 
-#[derive(Default)]
 pub struct Snapshot {
+    file: File,
+    /// The size of the database, without its checksum.
+    len: u64,
     /// False for a member's own database, `member/snap/db`.
     pub has_checksum: bool,
     pub revision: i64,
-    /// Sorted by key.
-    pub keys: Vec<KeyValue>,
+    pub keys: BTreeMap<Bytes, Record>,
     pub leases: Vec<Lease>,
     pub users: Vec<User>,
     pub roles: Vec<Role>,
@@ -32,9 +35,12 @@ pub struct Snapshot {
     /// Increases with every change of users, passwords and roles.
     pub(super) auth_revision: u64,
     pub(super) compacted: i64,
-    /// Each change that is not compacted, oldest first: its revision, its key, and the key's digest
-    /// from then on.
-    pub(super) history: Vec<(i64, Bytes, u32)>,
+}
+
+/// Where the file has the current version of a key.
+pub struct Record {
+    offset: u64,
+    pub(super) len: usize,
 }
 
 pub(super) const PERMANENT_BITS: u32 = 0xffff;
@@ -82,54 +88,64 @@ impl Snapshot {
             CHECKSUM => verify_checksum(file, len)?,
             _ => return Err(Error::Damaged("it is truncated, or has extra bytes")),
         }
-        let mut database = Database::open(file, len)?;
-        let mut buckets = BTreeMap::new();
-        database.for_each(database.root(), |name, value| {
-            buckets.insert(name.to_vec(), Bucket::parse(value)?);
-            Ok(())
-        })?;
-        if !buckets.contains_key(&b"key"[..]) {
-            return Err(Error::Foreign);
-        }
-        // An empty etcd is at revision 1.
-        let mut snapshot = Snapshot { has_checksum: size > len, revision: 1, ..Self::default() };
-        let mut keys = BTreeMap::new();
-        for name in ["key", "meta", "lease", "auth", "authUsers", "authRoles"] {
-            let bucket = buckets.remove(name.as_bytes());
-            let bucket = bucket.ok_or(Error::Damaged("a bucket is missing"))?;
-            database.for_each(bucket, |key, value| snapshot.add(name, key, value, &mut keys))?;
-        }
-        snapshot.keys = keys.into_values().collect();
+        let mut snapshot = Snapshot {
+            file: file.try_clone()?,
+            len,
+            has_checksum: size > len,
+            // An empty etcd is at revision 1.
+            revision: 1,
+            keys: BTreeMap::new(),
+            leases: Vec::new(),
+            users: Vec::new(),
+            roles: Vec::new(),
+            auth_enabled: false,
+            auth_revision: 0,
+            compacted: 0,
+        };
+        let buckets = ["key", "meta", "lease", "auth", "authUsers", "authRoles"];
+        scan(file, len, &buckets, |bucket, entry| snapshot.add(bucket, entry))?;
         Ok(snapshot)
+    }
+
+    /// Reads the current keys with their values, in order.
+    pub(super) fn entries(&self) -> impl ExactSizeIterator<Item = Result<KeyValue, Error>> {
+        self.keys.iter().map(|(key, record)| {
+            let entry: KeyValue = decode(&read_at(&self.file, record.offset, record.len)?)?;
+            if entry.key == key {
+                Ok(entry)
+            } else {
+                Err(Error::Damaged("it changed while it was read"))
+            }
+        })
     }
 
     /// Returns a digest of the keys at `revision`. Its [`PERMANENT_BITS`] leave out the keys with a
     /// lease, so that they outlast their expiry and a compaction.
-    pub(super) fn digest_at(&self, revision: i64) -> u32 {
-        let changes = self.history.iter().take_while(|(at, ..)| *at <= revision);
-        let keys: HashMap<_, _> = changes.map(|(_, key, digest)| (key, *digest)).collect();
-        keys.into_values().fold(0, u32::wrapping_add)
+    pub(super) fn digest_at(&self, revision: i64) -> Result<u32, Error> {
+        let mut digests = HashMap::new();
+        scan(&self.file, self.len, &["key"], |_, Entry { key, value, .. }| {
+            let (changed_at, is_deletion) = parse_revision(key)?;
+            if changed_at <= revision {
+                let entry: KeyValue = decode(value)?;
+                let bits = if entry.lease == 0 { u32::MAX } else { !PERMANENT_BITS };
+                digests
+                    .insert(entry.key, if is_deletion { 0 } else { crc32fast::hash(value) & bits });
+            }
+            Ok(())
+        })?;
+        Ok(digests.into_values().fold(0, u32::wrapping_add))
     }
 
-    fn add(
-        &mut self,
-        bucket: &str,
-        key: &[u8],
-        value: &[u8],
-        keys: &mut BTreeMap<Bytes, KeyValue>,
-    ) -> Result<(), Error> {
+    fn add(&mut self, bucket: &str, Entry { key, value, offset }: Entry<'_>) -> Result<(), Error> {
         match (bucket, key) {
             ("key", _) => {
                 let (revision, is_deletion) = parse_revision(key)?;
                 let entry: KeyValue = decode(value)?;
                 self.revision = self.revision.max(revision);
-                let bits = if entry.lease == 0 { u32::MAX } else { !PERMANENT_BITS };
-                let digest = if is_deletion { 0 } else { crc32fast::hash(value) & bits };
-                self.history.push((revision, entry.key.clone(), digest));
                 if is_deletion {
-                    keys.remove(&entry.key);
+                    self.keys.remove(&entry.key);
                 } else if entry.mod_revision == revision {
-                    keys.insert(entry.key.clone(), entry);
+                    self.keys.insert(entry.key, Record { offset, len: value.len() });
                 } else {
                     return Err(INVALID_RECORD);
                 }
@@ -151,6 +167,30 @@ impl Snapshot {
         }
         Ok(())
     }
+}
+
+/// Visits the entries of these buckets.
+fn scan(
+    file: &File,
+    len: u64,
+    names: &[&str],
+    mut visit: impl FnMut(&str, Entry<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut database = Database::open(file, len)?;
+    let mut buckets = BTreeMap::new();
+    database.for_each(database.root(), |entry| {
+        buckets.insert(entry.key.to_vec(), Bucket::parse(entry)?);
+        Ok(())
+    })?;
+    if !buckets.contains_key(&b"key"[..]) {
+        return Err(Error::Foreign);
+    }
+    for name in names {
+        let bucket =
+            buckets.remove(name.as_bytes()).ok_or(Error::Damaged("a bucket is missing"))?;
+        database.for_each(bucket, |entry| visit(name, entry))?;
+    }
+    Ok(())
 }
 
 fn decode<T: Message + Default>(value: &[u8]) -> Result<T, Error> {
@@ -180,4 +220,4 @@ fn verify_checksum(file: &File, len: u64) -> Result<(), Error> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -1,22 +1,22 @@
 //! Sends the data of etcd's snapshot to a server, which applies all of it or nothing.
 
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{self, BufWriter};
 
 use anyhow::{Result, anyhow};
 
 use remora_access::{Kind, Permission};
 use remora_admin_api::ImportParams;
 use remora_client::{Client, Error};
-use remora_etcd_proto::authpb;
 use remora_etcd_proto::authpb::permission::Type;
-use remora_lifecycle::disk::in_memory;
+use remora_etcd_proto::{KeyValue, authpb};
 use remora_model::{KeyRange, LeaseId};
 use remora_state::{EtcdData, EtcdKey, EtcdLease, EtcdRole, EtcdUser, ImportSummary};
 use remora_text::printable;
 use remora_text::units::Unit;
 
 use super::snapshot::{Lease, Role, Snapshot, User};
+use super::spool_file;
 use crate::Console;
 
 /// Maximum number of conflicts that an error lists.
@@ -35,10 +35,10 @@ pub(super) async fn upload(
 }
 
 /// Returns the body for `PUT /admin/import/etcd`.
-pub fn encode(snapshot: Snapshot) -> Result<File> {
-    let mut body = in_memory()?;
-    body.write_all(&snapshot.into_data().into_backup()?)?;
-    Ok(body)
+pub fn encode(mut snapshot: Snapshot) -> Result<File> {
+    let mut body = BufWriter::new(spool_file()?);
+    snapshot.take_data().write_backup(&mut body)?;
+    Ok(body.into_inner()?)
 }
 
 fn list_conflicts(error: Error) -> anyhow::Error {
@@ -52,15 +52,15 @@ fn list_conflicts(error: Error) -> anyhow::Error {
 }
 
 impl Snapshot {
-    fn into_data(self) -> EtcdData {
-        let keys = self.keys.into_iter().map(|entry| EtcdKey {
+    fn take_data(&mut self) -> EtcdData<impl ExactSizeIterator<Item = io::Result<EtcdKey>>> {
+        let key = |entry: KeyValue| EtcdKey {
             key: entry.key,
             value: entry.value,
             create: entry.create_revision,
             modified: entry.mod_revision,
             version: entry.version,
             lease: LeaseId(entry.lease),
-        });
+        };
         let lease = |Lease { id, ttl }| EtcdLease { id: LeaseId(id), ttl };
         let user = |User { name, password_hash, roles, options }| {
             // etcd can store a hash for such a user, and still refuses its password.
@@ -73,10 +73,10 @@ impl Snapshot {
         };
         EtcdData {
             revision: self.revision,
-            keys: keys.collect(),
-            leases: self.leases.into_iter().map(lease).collect(),
-            users: self.users.into_iter().map(user).collect(),
-            roles: self.roles.into_iter().map(role).collect(),
+            leases: self.leases.drain(..).map(lease).collect(),
+            users: self.users.drain(..).map(user).collect(),
+            roles: self.roles.drain(..).map(role).collect(),
+            keys: self.entries().map(move |entry| entry.map(key).map_err(io::Error::other)),
             auth_enabled: self.auth_enabled,
         }
     }
@@ -102,8 +102,9 @@ mod tests {
         let user = User { password_hash: "hash".to_owned(), options, ..User::default() };
         let permission = authpb::Permission { perm_type: 3, key: "a".into(), ..Default::default() };
         let role = Role { permissions: vec![permission], ..Role::default() };
-        let data =
-            Snapshot { users: vec![user], roles: vec![role], ..Snapshot::default() }.into_data();
+        let mut snapshot = crate::etcd::snapshot::tests::sample();
+        (snapshot.users, snapshot.roles) = (vec![user], vec![role]);
+        let data = snapshot.take_data();
         assert_eq!(data.users[0].password_hash, None);
         assert_eq!(data.roles[0].permissions, []);
     }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::{Pressure, budget};
@@ -14,6 +14,7 @@ use super::{Pressure, budget};
 const UNIT: u64 = 4096;
 /// How long a copy may keep another from its memory, at first.
 const REVOKE_AFTER: Duration = Duration::from_secs(5);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_GRACE: Duration = Duration::from_secs(320);
 
 /// The memory for one kind of copy. Callers wait for it in order.
@@ -25,6 +26,7 @@ pub struct Copies {
     /// How long a copy may keep another waiting now. It doubles until a copy is received whole,
     /// or slow receivers would revoke each other forever.
     grace: Mutex<Duration>,
+    eviction: Notify,
 }
 
 /// The memory of one copy, which is released when this is dropped.
@@ -42,7 +44,13 @@ impl Copies {
     pub(super) fn new(bytes: u64) -> Copies {
         let units = units(bytes);
         let free = Semaphore::new(units as usize);
-        Copies { units, free, revoked_before: Mutex::new(None), grace: Mutex::new(REVOKE_AFTER) }
+        Copies {
+            units,
+            free,
+            revoked_before: Mutex::new(None),
+            grace: Mutex::new(REVOKE_AFTER),
+            eviction: Notify::new(),
+        }
     }
 
     /// Waits until a copy fits, or is the only one. The caller must hold no state meanwhile.
@@ -57,6 +65,18 @@ impl Copies {
             }
             *self.revoked_before.lock() = Some(waiting_since);
         }
+    }
+
+    /// Asks the holders of all copies to drop them, and waits briefly for that.
+    pub(super) async fn evict(&self) {
+        self.eviction.notify_waiters();
+        // The caller measures the result.
+        let _ = timeout(EVICTION_TIMEOUT, self.free.acquire_many(self.units)).await;
+    }
+
+    /// Returns once the agent needs the memory of all copies.
+    pub async fn until_evicted(&self) {
+        self.eviction.notified().await;
     }
 }
 

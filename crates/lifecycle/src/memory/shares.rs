@@ -6,23 +6,18 @@
 //! | `QUOTA` | 409 MiB | a restore or a lagging server holds the data twice, and needs a fifth for the rest |
 //! | `SERVER_STATE` | 256 MiB | history fills the state up to this. It gets less than the quota, because a cluster has it all the time |
 //! | `EDGE_STATE` | 384 MiB | an edge holds its data twice while a snapshot arrives, and serves apps meanwhile |
-//! | `TWO_STATES` | 896 MiB | the old and the new state of a restore or a snapshot, beside the program |
 //! | `SHARED_SNAPSHOT` | 204 MiB | for new edges, a server holds its keys once more encoded, and their later changes. With more, edges get the keys in use |
 //! | `CEILING` | 682 MiB | where writes stop under a quota that is too large, so that servers can still serve and delete |
 //! | `SAFE_STATE` | 512 MiB | more than the automatic quota allows, and half of the memory: up to this, a second copy still fits. Clients get what the state leaves of it, and beyond it the values are copied together |
 //! | `SNAPSHOT_RESERVE` | 128 MiB | a server that stays behind at high pressure has this much left to catch up |
-//! | `COPIES` | 128 MiB | each kind of copy that is being sent. A larger copy is sent alone |
-//! | `REPLAYED_LOG` | 64 MiB | a starting server reads the rest of its log twice |
-//! | `LINK_RESPONSE` | 64 MiB | decoding takes a multiple of it |
 //! | `REGISTRATIONS` | 16 MiB | an agent keeps several copies of its apps' definitions |
-//! | **Clients** | | |
+//! | **Clients and transfers** | | |
 //! | `MAX_TRAFFIC` | 384 MiB | a small state can grow while clients hold their part |
 //! | `MIN_TRAFFIC` | 128 MiB | a full store must still be read |
 //! | `LARGE_POOL` | 256 MiB | connections, streams, watches and bodies, of which clients keep thousands |
-//! | `MEDIUM_POOL` | 128 MiB | waiters and proposals. Requests and responses have theirs in `limits` |
-//! | `SMALL_POOL` | 64 MiB | buffers and events, which are short-lived. Also the minimum for connections |
+//! | `MEDIUM_POOL` | 128 MiB | waiters, proposals, each kind of copy that is being sent, and the edges of a source whose memory is short. Requests and responses have theirs in `limits` |
+//! | `SMALL_POOL` | 64 MiB | what is short-lived: buffers, events, a link's response, the log that a start replays, and the margin of a restore. Also the minimum for connections |
 //! | `POOL_MINIMUM` | 8 MiB | no kind of request starves. Also all that callers without rights get |
-//! | `EDGE_CONNECTIONS` | 128 MiB | what a source gives to edges even while its memory is short |
 //! | **Caches** | | |
 //! | `RECENT_CHANGES` | 64 MiB | an edge that lags further needs a snapshot, which costs far more |
 //! | `RESPONSE_CACHE` | 32 MiB | Consul's responses, which many waiters share |
@@ -30,13 +25,11 @@
 //! | **Resident memory** | | |
 //! | `GROWTH` | 64 MiB | more than noise: values are copied together again, and a backup is what takes the memory |
 //! | `PRESSURE_HIGH` | 819 MiB | the level of all other warnings |
-//! | `PRESSURE_FULL` | 896 MiB | refusals begin early enough for the requests in progress |
+//! | `PRESSURE_FULL` | 896 MiB | refusals begin early enough for the requests in progress. An old and a new state must fit below it |
 //! | `PRESSURE_CRITICAL` | 960 MiB | the rest is for the kernel's buffers, and for growth between two samples |
 
 /// The program, the buffers of the log, and what the allocator has not returned yet.
 const PROGRAM: usize = 64 << 20;
-/// The part of that which a server takes before it has data or clients.
-pub(super) const IDLE_PROGRAM: usize = 16 << 20;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Share(usize, usize);
@@ -59,14 +52,10 @@ shares! {
     QUOTA = 2 / 5,
     SERVER_STATE = 1 / 4,
     EDGE_STATE = 3 / 8,
-    TWO_STATES = 7 / 8,
     SHARED_SNAPSHOT = 1 / 5,
     CEILING = 2 / 3,
     SAFE_STATE = 1 / 2,
     SNAPSHOT_RESERVE = 1 / 8,
-    COPIES = 1 / 8,
-    REPLAYED_LOG = 1 / 16,
-    LINK_RESPONSE = 1 / 16,
     REGISTRATIONS = 1 / 64,
     MAX_TRAFFIC = 3 / 8,
     MIN_TRAFFIC = 1 / 8,
@@ -74,7 +63,6 @@ shares! {
     MEDIUM_POOL = 1 / 8,
     SMALL_POOL = 1 / 16,
     POOL_MINIMUM = 1 / 128,
-    EDGE_CONNECTIONS = 1 / 8,
     RECENT_CHANGES = 1 / 16,
     RESPONSE_CACHE = 1 / 32,
     SMALL_CACHE = 1 / 64,
@@ -122,7 +110,7 @@ impl ServerMemory {
 
     /// Returns the room for an old and a new state together, and so the most that one may take.
     pub fn two_states(self) -> u64 {
-        TWO_STATES.of(self.limit).min(self.limit - self.program()) as u64
+        PRESSURE_FULL.of(self.limit).min(self.limit - self.program()) as u64
     }
 
     /// Returns the size of a snapshot's new rows that a server tries to read, however full it is.

@@ -49,6 +49,14 @@ impl DiskUsage {
         self.capacity_of(self.volume.total.min(self.volume.free.saturating_add(self.used)))
     }
 
+    /// Returns whether a restore can write `staged` bytes to the log, beside `live` bytes of data. A
+    /// snapshot has both until the restore ends, so it may be twice as large as any other.
+    pub fn can_stage(self, live: u64, staged: u64) -> bool {
+        let capacity = self.available_capacity();
+        // Two such snapshots take all of the volume but the tail, which has up to half of the capacity.
+        live.min(self.used) + staged <= 2 * capacity - capacity / 4
+    }
+
     /// Never 0: on a tiny volume, the log runs out of room by itself.
     fn capacity_of(self, bytes: u64) -> u64 {
         bytes.saturating_sub(MIN_SEGMENTS * self.segment).max(self.segment) / STATE_COPIES

@@ -20,7 +20,9 @@ use crate::change::Change;
 use crate::command::{AccessAfterRestore, CommandRejected, Outcome};
 use crate::import_record::ImportRecord;
 use crate::prepared_query::QueryRow;
-use crate::rows::{ID_GAP, Key, LockDelay, Piece, SessionRow};
+use crate::rows::{ID_GAP, Key, LockDelay, SessionRow};
+use crate::snapshot::backup::BackupError;
+use crate::staging::{KeyBatch, KeyMemory, Piece, StagedKeys, Staging};
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no
 /// revision or index is assigned twice.
@@ -38,7 +40,7 @@ pub(super) fn stage(
     let begun = match &change_set.base().staging {
         Some(staging) if staging.id == id => staging.bytes,
         Some(other) if now.since(other.at) < limits::STAGING_IDLE && offset == 0 => {
-            return refused("another backup is being restored".to_owned());
+            return refused(BackupError::InProgress.to_string());
         }
         _ => 0,
     };
@@ -53,6 +55,44 @@ pub(super) fn stage(
     }
     change_set.push(Change::Staged(Some(Piece { id, at: now, offset, bytes: bytes.clone() })));
     Ok(Outcome::Done)
+}
+
+pub(super) fn stage_keys(
+    change_set: &mut ChangeSet<'_>,
+    batch: &KeyBatch,
+) -> Result<Outcome, CommandRejected> {
+    let base = change_set.base();
+    base.require_level(Feature::StagedKeys.level())?;
+    let refused = |why: String| Err(CommandRejected::Restore(why));
+    let staging = staged_under(base, batch.id)?;
+    if batch.offset != staging.keys.len() as u64 {
+        return refused(format!(
+            "got the keys after {}, expected those after {}",
+            batch.offset,
+            staging.keys.len()
+        ));
+    }
+    let added: u64 = batch.rows.iter().map(|(key, row)| base.staged_size(key, row)).sum();
+    let usage = base.usage();
+    let room = base.bounds_for(usage).map_or(u64::MAX, |bounds| bounds.restore_room(usage));
+    let room = room.min(base.size_limits().snapshot.saturating_sub(base.size()));
+    if usage.staged + added > room {
+        return refused(format!("the backup is too large: the cluster has room for {room} bytes"));
+    }
+    let rows = batch
+        .rows
+        .iter()
+        .map(|(key, row)| (key.clone(), base.shared_row(key, row).unwrap_or(row).clone()));
+    let held = staging.key_memory.map_or(0, |memory| memory.held) + added;
+    let memory = KeyMemory { held, pending: batch.pending };
+    let staged = StagedKeys { at: change_set.stamp(), rows: rows.collect(), memory };
+    change_set.push(Change::StagedKeys(Box::new(staged)));
+    Ok(Outcome::Done)
+}
+
+fn staged_under(base: &State, id: u128) -> Result<&Staging, CommandRejected> {
+    let staging = base.staging.as_ref().filter(|staging| staging.id == id);
+    staging.ok_or_else(|| CommandRejected::Restore("nothing was staged".to_owned()))
 }
 
 pub(super) fn unstage(change_set: &mut ChangeSet<'_>, id: u128) -> Outcome {
@@ -73,9 +113,7 @@ pub(super) fn restore(
 }
 
 pub(super) fn read_staged(base: &State, id: u128) -> Result<State, CommandRejected> {
-    let staging = base.staging.as_ref().filter(|staging| staging.id == id);
-    let staging =
-        staging.ok_or_else(|| CommandRejected::Restore("nothing was staged".to_owned()))?;
+    let staging = staged_under(base, id)?;
     let backup = staging.read(base).map_err(|error| CommandRejected::Restore(error.to_string()))?;
     base.require_level(backup.identity.level)?;
     Ok(backup)

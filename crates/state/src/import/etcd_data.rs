@@ -3,6 +3,7 @@
 //! It travels as the backup of a state without a cluster, so it is staged like any backup.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use remora_model::{KeyRange, LeaseId, Revision, limits};
 
 use crate::State;
 use crate::import_summary::printable;
-use crate::mvcc::key_table::KeyVersion;
 use crate::rows::{Key, KeyRow, LeaseRow};
 use crate::scope::SnapshotScope;
 
@@ -26,9 +26,10 @@ const REVISION_MAX: Revision = Revision::MAX / 2;
 
 /// An etcd store at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct EtcdData {
+pub struct EtcdData<K = Vec<EtcdKey>> {
     pub revision: Revision,
-    pub keys: Vec<EtcdKey>,
+    /// Each key once.
+    pub keys: K,
     pub leases: Vec<EtcdLease>,
     pub users: Vec<EtcdUser>,
     pub roles: Vec<EtcdRole>,
@@ -82,27 +83,40 @@ pub enum InvalidEtcdData {
     OverLimit { what: String, actual: usize, max: usize },
     #[error("this is a backup of Remora, not etcd's data: use `remora snapshot restore`")]
     Backup,
-    #[error("etcd's data cannot be compressed: {0}")]
-    Compression(String),
+    #[error("etcd's data cannot be converted: {0}")]
+    Io(String),
 }
 
+#[cfg(test)]
 impl EtcdData {
-    /// Validates the data and returns the body for `PUT /admin/import/etcd`.
     pub fn into_backup(self) -> Result<Vec<u8>, InvalidEtcdData> {
-        let source = self.into_state();
-        validate(&source)?;
-        let mut backup = Vec::new();
-        source.back_up(&mut backup).map_err(|error| E::Compression(error.to_string()))?;
+        let EtcdData { revision, keys, leases, users, roles, auth_enabled } = self;
+        let (keys, mut backup) = (keys.into_iter().map(Ok), Vec::new());
+        EtcdData { revision, keys, leases, users, roles, auth_enabled }
+            .write_backup(&mut backup)?;
         Ok(backup)
     }
+}
 
-    fn into_state(self) -> State {
+impl<K: ExactSizeIterator<Item = io::Result<EtcdKey>>> EtcdData<K> {
+    /// Validates the data and writes the body for `PUT /admin/import/etcd`. Holds one key at a time.
+    pub fn write_backup(self, out: &mut dyn io::Write) -> Result<(), InvalidEtcdData> {
+        let (source, keys) = self.into_state();
+        validate(&source)?;
+        let mut rows = keys.map(|entry| {
+            let EtcdKey { key, value, create, modified, version, lease } = entry?;
+            let row = KeyRow { value, create, modified, version, lease, flags: 0, lock: None };
+            validate_key(&source, &key, &row).map_err(io::Error::other)?;
+            Ok((key, row))
+        });
+        let written = source.back_up_with_keys(&[], &mut rows, out);
+        written.map_err(|error| error.downcast().unwrap_or_else(|error| E::Io(error.to_string())))
+    }
+
+    /// Returns a state with everything but the keys, and those.
+    fn into_state(self) -> (State, K) {
         let mut state = State::new(SnapshotScope::Server);
         state.revision = self.revision.max(1);
-        for EtcdKey { key, value, create, modified, version, lease } in self.keys {
-            let row = KeyRow { value, create, modified, version, lease, flags: 0, lock: None };
-            state.keys.insert(KeyVersion::of(key, Arc::new(row)));
-        }
         for EtcdLease { id, ttl } in self.leases {
             let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0));
             state.leases.insert(id, LeaseRow { id, ttl: ttl.max(limits::LEASE_TTL_MIN), index: 0 });
@@ -124,7 +138,7 @@ impl EtcdData {
         }
         let switch = AuthSwitch { enabled: self.auth_enabled, revision: 1 };
         state.accounts.apply_change(&UserChange::Switch(switch));
-        state
+        (state, self.keys)
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Plan {
 
 impl State {
     /// Returns what an import of etcd's data would change. `source` is the decoded result of
-    /// [`EtcdData::into_backup`](crate::EtcdData::into_backup). Unless `access` asks for the
+    /// [`EtcdData::write_backup`](crate::EtcdData::write_backup). Unless `access` asks for the
     /// source's, it fails if the import may undo a revocation.
     pub fn preview_import(
         &self,

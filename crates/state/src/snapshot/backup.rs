@@ -14,9 +14,10 @@ use super::format::{Decoder, SnapshotError};
 use super::sections::Counted;
 use crate::State;
 use crate::capacity::{Bounds, MajorityCapacity};
-use crate::footprint::{KEY_DELETION, Usage};
-use crate::rows::{Key, Staging};
+use crate::footprint::Usage;
+use crate::rows::{Key, KeyRow};
 use crate::scope::SnapshotScope;
+use crate::staging::Staging;
 
 const MAGIC: &[u8; 8] = b"rmrbkup\0";
 /// The magic bytes of a gzip file.
@@ -76,6 +77,8 @@ pub enum BackupError {
     Counts,
     #[error("the backup is too large: it unpacks to more than {} bytes", limits::BACKUP_UNPACKED)]
     TooLarge,
+    #[error("the backup is too large: its file has more than {} bytes", limits::BACKUP)]
+    FileTooLarge,
     #[error(
         "the data needs more than the {0} bytes that the servers can hold beside their current \
          data: delete that first, or give them more memory or disk"
@@ -92,6 +95,15 @@ pub enum BackupError {
          another server, restore one --prefix at a time, or give it more memory"
     )]
     NoRoomToRead,
+    #[error(
+        "the restore needs more disk space than the servers have beside their data. Restore only \
+         the keys, with --keys-only or --prefix; or free space on their volumes, or enlarge those"
+    )]
+    NoDisk,
+    #[error("another backup is being restored")]
+    InProgress,
+    #[error("the backup was not read to its end, because the server stops")]
+    Interrupted,
 }
 
 /// What a command reports about a backup that it has verified.
@@ -137,7 +149,18 @@ impl State {
 
     /// Like [`State::back_up`], with [`BackupHead::sealed_authority`].
     pub fn back_up_with(&self, sealed_authority: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        let head = match postcard::to_vec(&BackupHead::of(self, Counted::default())) {
+        self.back_up_with_keys(sealed_authority, &mut std::iter::empty(), out)
+    }
+
+    /// Like [`State::back_up_with`], with further keys that need not be in memory all at once.
+    pub(crate) fn back_up_with_keys(
+        &self,
+        sealed_authority: &[u8],
+        keys: &mut dyn ExactSizeIterator<Item = io::Result<(Key, KeyRow)>>,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
+        let counts = Counted { keys: keys.len() as u64, ..Counted::default() };
+        let head = match postcard::to_vec(&BackupHead::of(self, counts)) {
             Ok(head) => [&head, sealed_authority].concat(),
             Err(error) => unreachable!("a head is plain data: {error}"),
         };
@@ -149,7 +172,10 @@ impl State {
         out.write_all(&head)?;
         let mut packer = zstd::stream::Encoder::new(&mut out, LEVEL)?;
         packer.include_checksum(true)?;
-        self.encode_to(SnapshotScope::Server, |piece| packer.write_all(piece))?;
+        let mut read = Ok(());
+        let keys = keys.map_while(|row| row.map_err(|error| read = Err(error)).ok());
+        self.encode_with_keys(SnapshotScope::Server, keys, |piece| packer.write_all(piece))?;
+        read?;
         packer.finish()?;
         out.write_all(END)?;
         let ChecksumWriter { out, sum } = out;
@@ -189,29 +215,6 @@ pub struct BackupReader {
     read: u64,
     /// Reads the body, once the head is complete. Without one, everything is read.
     decoder: Option<Decoder>,
-    upload_limits: Option<UploadLimits>,
-}
-
-/// What the restore of a whole file may take.
-#[derive(Clone, Copy)]
-struct UploadLimits {
-    max_len: u64,
-    /// The memory for the file and its data together.
-    room: u64,
-    /// The number of keys that it replaces.
-    old_keys: u64,
-}
-
-impl UploadLimits {
-    fn of(target: &State, in_use: u64) -> Option<UploadLimits> {
-        let (bounds, usage) = (target.bounds()?, target.usage());
-        let unaccounted = in_use.saturating_sub(usage.live());
-        Some(UploadLimits {
-            max_len: bounds.staged(usage),
-            room: bounds.restore_room(usage).saturating_sub(unaccounted),
-            old_keys: target.keys.len() as u64,
-        })
-    }
 }
 
 /// Receives the decompressed bytes.
@@ -253,36 +256,19 @@ impl Write for Body {
 impl BackupReader {
     /// Returns a reader of data that is to enter `target`. It stops at what the servers can hold.
     pub fn for_restore(target: &State) -> BackupReader {
-        BackupReader::for_file(target, target.usage().staged)
+        let within = |bounds| BackupReader::within(bounds, target, target.usage().staged);
+        target.bounds().map_or_else(BackupReader::default, within)
     }
 
-    /// The same for a file of this length that is not staged yet.
-    pub fn for_file(target: &State, len: u64) -> BackupReader {
-        let within = |bounds| BackupReader::within(bounds, target, len);
-        target.bounds().map_or_else(BackupReader::default, within)
+    /// The same for a file that is not staged yet. It drops the history, which no restore needs.
+    pub fn for_upload(target: &State) -> BackupReader {
+        let within = |bounds| BackupReader::within(bounds, target, 0);
+        target.bounds().map_or_else(BackupReader::default, within).with_decoder(Decoder::only_live)
     }
 
     /// Returns a reader that verifies a backup in little memory, for [`BackupReader::summarize`].
     pub fn verifier() -> BackupReader {
-        BackupReader::default().counting()
-    }
-
-    /// Returns a reader that also stops where the restore of the whole file into `target` would not fit.
-    /// `in_use` is the memory that a server's data and clients really take, without a staged file.
-    pub fn for_upload(target: &State, in_use: u64) -> BackupReader {
-        let upload_limits = UploadLimits::of(target, in_use);
-        BackupReader { upload_limits, ..BackupReader::for_file(target, 0) }
-    }
-
-    /// After [`BackupError::NoRoom`], lets the reader continue if memory has been freed since its start.
-    pub fn measure_again(&mut self, target: &State, in_use: u64) -> Result<(), BackupError> {
-        self.upload_limits = UploadLimits::of(target, in_use);
-        self.push(&[])
-    }
-
-    /// Makes the reader count the rows instead of keeping them.
-    pub fn counting(self) -> BackupReader {
-        self.with_decoder(Decoder::counting)
+        BackupReader::default().with_decoder(Decoder::counting)
     }
 
     /// Makes the reader drop the keys without this prefix, so that they take no memory.
@@ -309,7 +295,7 @@ impl BackupReader {
         BackupReader { decoder: Some(decoder), ..BackupReader::default() }
     }
 
-    /// Reads the next piece. After an error, only [`BackupReader::measure_again`] may be called.
+    /// Reads the next piece. After an error the reader can't be used any more.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), BackupError> {
         self.read += piece.len() as u64;
         let mut bytes = std::mem::take(&mut self.last);
@@ -317,21 +303,7 @@ impl BackupReader {
         let (now, last) = bytes.split_at(bytes.len().saturating_sub(TAIL));
         self.last = last.to_vec();
         self.sum.update(now);
-        self.unpack(now)?;
-        let (Some(limits), Some((head, unpacker))) = (self.upload_limits, &mut self.body) else {
-            return Ok(());
-        };
-        unpacker.flush().map_err(|_| unpacker.get_ref().error(self.read))?;
-        // The footprint allows for one change for each of the backup's keys.
-        let deletions = limits.old_keys.saturating_sub(head.keys) * KEY_DELETION;
-        if self.read + self.footprint() + deletions > limits.room {
-            return Err(BackupError::NoRoom);
-        }
-        if self.read > limits.max_len {
-            Err(BackupError::OverCapacity(limits.max_len))
-        } else {
-            Ok(())
-        }
+        self.unpack(now)
     }
 
     fn unpack(&mut self, piece: &[u8]) -> Result<(), BackupError> {
@@ -364,14 +336,13 @@ impl BackupReader {
 
     /// Like [`BackupReader::finish`], also for a reader that keeps no rows.
     pub fn summarize(self) -> Result<BackupSummary, BackupError> {
-        let len = self.read;
         let (head, state, mut counts) = self.finish_with_counts()?;
         counts.add(&state);
         let is_restorable = state.majority_capacity.is_none_or(|capacity| {
             // Even an empty cluster has its agents in the catalog.
-            let empty = Usage { staged: len, catalog: capacity.total / 256, ..Usage::default() };
+            let empty = Usage { catalog: capacity.total / 256, ..Usage::default() };
             let bounds = Bounds::of_majority(capacity, None, empty);
-            len <= bounds.staged(empty) && counts.charge <= bounds.restored(empty)
+            counts.charge <= bounds.restored(empty)
         });
         let has_edges = state.members().any(|member| member.role.follows());
         Ok(BackupSummary {
@@ -449,27 +420,32 @@ impl State {
     pub fn can_hold_staged(&self, room: u64, is_decoded: bool) -> bool {
         let larger = self.majority_capacity.filter(|_| self.is_below_majority(room));
         let (Some(capacity), Some(staging)) = (larger, &self.staging) else { return true };
-        if !is_decoded {
-            return self.usage().live() + staging.bytes <= room;
+        let announced = staging.key_memory.map_or(0, |memory| memory.pending);
+        let fits = self.usage().live() + staging.held() + announced <= room;
+        if !is_decoded || !fits {
+            return fits;
         }
         let bounds = Bounds::of_majority(
             MajorityCapacity { restore: room, total: 0, ..capacity },
             None,
             self.usage(),
         );
-        let mut reader = BackupReader::within(bounds, self, staging.bytes);
+        let mut reader = BackupReader::within(bounds, self, staging.held());
         let read = staging.pieces.values().try_for_each(|piece| reader.push(piece));
         !matches!(read, Err(BackupError::OverCapacity(_)))
     }
 }
 
 impl Staging {
+    /// Returns the backup. Fails if its file is damaged, or does not fit beside `target`.
     pub fn read(&self, target: &State) -> Result<State, BackupError> {
         let mut reader = BackupReader::for_restore(target);
         for piece in self.pieces.values() {
             reader.push(piece)?;
         }
-        reader.finish().map(|(_, state)| state)
+        let (_, mut backup) = reader.finish()?;
+        self.keys.entries().for_each(|version| backup.adopt_key(version));
+        Ok(backup)
     }
 }
 

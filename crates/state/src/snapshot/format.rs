@@ -36,7 +36,7 @@ use remora_model::{Revision, limits};
 
 use super::sections::{self, Counted, Tables};
 use crate::State;
-use crate::rows::Key;
+use crate::rows::{Key, KeyRow};
 use crate::scope::SnapshotScope;
 
 pub const MAGIC: &[u8; 8] = b"rmrsnap\0";
@@ -81,6 +81,16 @@ impl State {
     pub fn encode_to<E>(
         &self,
         part: SnapshotScope,
+        sink: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.encode_with_keys(part, std::iter::empty(), sink)
+    }
+
+    /// Like [`State::encode_to`], with further keys that need not be in memory all at once.
+    pub(super) fn encode_with_keys<E>(
+        &self,
+        part: SnapshotScope,
+        mut keys: impl Iterator<Item = (Key, KeyRow)>,
         mut sink: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         sink(&[MAGIC.as_slice(), &VERSION.to_le_bytes()].concat())?;
@@ -89,7 +99,9 @@ impl State {
         let mut failure = None;
         let mut sink = |piece: &[u8]| sink(piece).map_err(|error| failure = Some(error));
         let mut writer = SectionWriter::new(&mut sink);
-        _ = sections::write(self, part, &mut writer).and_then(|()| writer.end());
+        _ = sections::write(self, part, &mut writer)
+            .and_then(|()| keys.try_for_each(|row| sections::write_key(&row, &mut writer)))
+            .and_then(|()| writer.end());
         failure.map_or(Ok(()), Err)
     }
 

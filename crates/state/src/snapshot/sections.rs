@@ -22,10 +22,9 @@ use crate::mvcc::history::History;
 use crate::mvcc::key_table::Keys;
 use crate::mvcc::recent_revisions::RecentRevisions;
 use crate::prepared_query::QueryRow;
-use crate::rows::{
-    CheckKey, InstanceKey, Key, KeyRow, LockDelay, Piece, SessionRow, Staging, Tombstone,
-};
+use crate::rows::{CheckKey, InstanceKey, Key, KeyRow, LockDelay, SessionRow, Tombstone};
 use crate::scope::SnapshotScope;
+use crate::staging::{Piece, Staging};
 use crate::topic::Touch;
 
 const HEAD: u8 = 1;
@@ -107,6 +106,9 @@ const TOKENS_BY_POLICY: u8 = 149;
 const APPS_ENDED: u8 = 150;
 const LEFT_BEHIND: u8 = 151;
 const EXCLUDED_TOKENS: u8 = 152;
+/// The keys of a backup that is being restored, and their memory. Absent below feature level 9.
+const STAGED_KEYS: u8 = 153;
+const STAGED_MEMORY: u8 = 154;
 
 /// Writes every row of a part of the state.
 pub(super) fn write(
@@ -196,13 +198,21 @@ pub(super) fn write(
     }
 }
 
+/// Writes a key that the state does not have.
+pub(super) fn write_key(row: &(Key, KeyRow), out: &mut SectionWriter<'_>) -> Result<(), ()> {
+    out.row(KEYS, row)
+}
+
 fn write_history(state: &State, history: &History, out: &mut SectionWriter<'_>) -> Result<(), ()> {
     out.row(HISTORY, &(history.compacted, history.previous_compaction))?;
-    if let Some(Staging { id, at, pieces, .. }) = &state.staging {
+    if let Some(Staging { id, at, pieces, keys, key_memory, .. }) = &state.staging {
         for (offset, bytes) in pieces {
             let piece = Piece { id: *id, at: *at, offset: *offset, bytes: bytes.clone() };
             out.row(STAGED, &piece)?;
         }
+        // First, so that a decoder whose limit they exceed stops before it has read the keys.
+        key_memory.iter().try_for_each(|row| out.row(STAGED_MEMORY, row))?;
+        keys.iter().try_for_each(|row| out.row(STAGED_KEYS, &row))?;
     }
     let currents = CurrentVersions::of(&state.keys, history);
     kept_rows(&state.keys, history).try_for_each(|row| out.row(KEPT, &row))?;
@@ -313,7 +323,9 @@ impl Tables {
     fn keep(&mut self, kind: u8, part: SnapshotScope, rows: &[u8]) -> Result<(), RowError> {
         let state = &mut self.state;
         match kind {
-            TOMBSTONES | KEPT | PAST | STAGED if self.only_live => Ok(()),
+            TOMBSTONES | KEPT | PAST | STAGED | STAGED_KEYS | STAGED_MEMORY if self.only_live => {
+                Ok(())
+            }
             HEAD => each(rows, |head: Head| self.head = Some(head)),
             MEMBERS => each(rows, |(id, row): (NodeId, Arc<Member>)| {
                 state.members.insert(id, row);
@@ -409,6 +421,15 @@ impl Tables {
                 self.history = Some(HistoryLoader::new(History::compacted_to(compacted, before)));
             }),
             STAGED => each(rows, |piece: Piece| self.state.apply_piece(&piece)),
+            STAGED_KEYS => each(rows, |(key, row): (Key, Arc<KeyRow>)| {
+                let shared = self.state.shared_row(&key, &row).cloned();
+                if let Some(staging) = &mut self.state.staging {
+                    staging.add_key(&key, &shared.unwrap_or(row));
+                }
+            }),
+            STAGED_MEMORY => each(rows, |memory| {
+                self.state.staging.iter_mut().for_each(|staging| staging.key_memory = Some(memory));
+            }),
             _ => self.take_history(kind, rows),
         }
     }

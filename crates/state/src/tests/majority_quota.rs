@@ -179,24 +179,6 @@ fn is_restorable(file: &[u8]) -> bool {
 }
 
 #[test]
-fn a_dry_run_and_an_upload_need_the_same_room() {
-    for rows in [LARGE, TINY, LEASES] {
-        let mut source = cluster(QUOTA, Settings::AUTO_QUOTA);
-        fill(&mut source, rows);
-        let (file, target) = (backup(&source.state), cluster(QUOTA, Settings::AUTO_QUOTA).state);
-        let needed = file.len() as u64 + source.state.usage().charge();
-        let room = target.bounds().unwrap().restore_room(target.usage());
-        for (spare, expected) in
-            [(needed, Ok(())), (needed / 8 * 7, Err(crate::BackupError::NoRoom))]
-        {
-            let reader = || crate::BackupReader::for_upload(&target, room - spare);
-            assert_eq!(reader().push(&file), expected);
-            assert_eq!(reader().counting().push(&file), expected);
-        }
-    }
-}
-
-#[test]
 fn a_backup_of_a_full_cluster_fits_an_empty_one_and_its_own() {
     for rows in [LARGE, TINY, LEASES] {
         let mut source = cluster(QUOTA, Settings::AUTO_QUOTA);
@@ -221,13 +203,14 @@ fn a_restore_is_refused_before_three_copies_are_in_memory() {
 
 #[test]
 fn a_backup_that_needs_larger_servers_is_recognized() {
-    for (keys, fits) in [(120, true), (150, false)] {
+    for (keys, fits) in [(150, true), (170, false)] {
         let mut source = cluster(QUOTA, 4 * QUOTA);
         (0..keys).for_each(|number| _ = run(&mut source, LARGE(number)));
         let file = backup(&source.state);
         assert_eq!(is_restorable(&file), fits);
-        let outcome = restore(&mut cluster(QUOTA, Settings::AUTO_QUOTA), &file, 4096);
-        assert_eq!(matches!(outcome, Outcome::Restored { .. }), fits, "{outcome:?}");
+        let mut reader =
+            crate::BackupReader::for_upload(&cluster(QUOTA, Settings::AUTO_QUOTA).state);
+        assert_eq!(reader.push(&file).and_then(|()| reader.finish()).is_ok(), fits);
     }
 }
 

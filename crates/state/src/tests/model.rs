@@ -198,6 +198,7 @@ impl Model {
             Command::PruneHistory { tombstones, history } => self.forget(*tombstones, *history),
             Command::ConsulTxn(ops) => Ok(super::txn_consul::decide(self, ops)),
             Command::Stage { .. }
+            | Command::StageKeys(_)
             | Command::Restore { .. }
             | Command::ImportEtcd { .. }
             | Command::Replace(_)

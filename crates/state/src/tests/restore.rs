@@ -229,7 +229,7 @@ fn staged_pieces_are_kept_only_by_servers_and_their_snapshots() {
     assert_eq!(store.state.index(), index, "no visible state has changed");
     let bytes = store.state.encode(Scope::Server);
     let server = State::decode(&bytes, Scope::Server).unwrap();
-    assert_eq!(server.staging(), store.state.staging());
+    assert_eq!(server.staging().unwrap().pieces, store.state.staging().unwrap().pieces);
     assert_eq!(server.staging().unwrap().bytes, 29);
     assert!(State::decode(&bytes, Scope::Shared).unwrap().staging().is_none());
     assert!(store.entries.iter().skip(1).all(|entry| entry.shared().rows.is_empty()));

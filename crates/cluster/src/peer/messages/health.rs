@@ -49,23 +49,18 @@ impl ServerReport {
     }
 }
 
-/// The memory that a restore finds on a server, in bytes. A staged file is part of the restore, and so
-/// counts as free.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreMemory {
-    /// What data and clients have taken of the room that most voters have for a restore. That room leaves
-    /// a margin for the buffers of the upload.
-    pub taken: u64,
-    /// What is really left, without that margin.
-    pub spare: u64,
+/// What a restore is about to take on a server, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Room {
+    pub memory: u64,
+    pub disk: u64,
 }
 
-impl RestoreMemory {
-    pub const UNLIMITED: RestoreMemory = RestoreMemory { taken: 0, spare: u64::MAX };
-
-    pub fn worse(self, other: RestoreMemory) -> RestoreMemory {
-        RestoreMemory { taken: self.taken.max(other.taken), spare: self.spare.min(other.spare) }
-    }
+/// What a server lacks of a [`Room`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shortage {
+    pub lacks_memory: bool,
+    pub lacks_disk: bool,
 }
 
 /// The problems of the cluster that the replicated state does not show.

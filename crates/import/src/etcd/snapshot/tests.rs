@@ -11,11 +11,15 @@ fn read(bytes: &[u8]) -> Result<Snapshot, Error> {
     Snapshot::read(&file)
 }
 
+pub(in crate::etcd) fn sample() -> Snapshot {
+    read(&database([4, 5], 2)).unwrap()
+}
+
 #[test]
 fn the_last_change_of_each_key_counts() {
-    let snapshot = read(&database([4, 5], 2)).unwrap();
-    let keys: Vec<_> = snapshot.keys.iter().map(|kv| (&kv.key[..], kv.mod_revision)).collect();
-    assert_eq!(keys, [(&b"a"[..], 5), (b"b", 6)]);
+    let snapshot = sample();
+    let keys: Vec<_> = snapshot.entries().flatten().map(|kv| (kv.key, kv.mod_revision)).collect();
+    assert_eq!(keys, [("a".into(), 5), ("b".into(), 6)]);
     assert_eq!(snapshot.revision, 8);
     assert_eq!(read(&database([4, 5], 9)).unwrap().revision, 9);
 }

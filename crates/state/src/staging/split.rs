@@ -1,0 +1,100 @@
+//! Splits a backup into what stages it, and tells what that costs the servers.
+
+use std::io;
+
+use bytes::Bytes;
+
+use remora_model::{Feature, limits};
+
+use super::{KeyBatch, key_overhead};
+use crate::State;
+use crate::footprint::{self, KEY_DELETION};
+use crate::mvcc::key_table::KeyVersion;
+use crate::rows::KeyRow;
+
+/// About what a key's numbers and lengths take in the log.
+const ENCODED_OVERHEAD: u64 = 48;
+
+/// What the restore or import of a backup takes on each server, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RestoreCost {
+    /// The memory of its rows, without the values that the server has already.
+    pub data: u64,
+    /// The memory of the staged file.
+    pub file: u64,
+    /// The memory of the final command, which copies all tables.
+    pub changes: u64,
+    /// What is written to the log.
+    pub log: u64,
+}
+
+impl State {
+    /// Returns whether a row is staged in a batch. One near the limit of a command might not fit.
+    fn stages_as_row(&self, row: &KeyRow) -> bool {
+        self.supports(Feature::StagedKeys) && row.value.len() <= limits::LOG_COMMAND / 2
+    }
+
+    /// Returns the cost of a backup that has arrived in a file of `file_len` bytes. Visits all its keys.
+    pub fn restore_cost(&self, backup: &State, file_len: u64) -> RestoreCost {
+        let key_rows = backup.keys_size + backup.keys.len() as u64 * footprint::VERSION;
+        let other_rows = backup.usage().live().saturating_sub(key_rows);
+        let mut cost =
+            RestoreCost { data: other_rows, file: other_rows, changes: other_rows, log: 0 };
+        let mut deletions = self.keys.len() as u64;
+        for (key, row) in backup.keys.iter() {
+            cost.data += self.staged_size(key, row);
+            cost.changes += key_overhead(key);
+            if self.stages_as_row(row) {
+                cost.log += encoded_size(key, row);
+            } else {
+                cost.file += encoded_size(key, row);
+            }
+            deletions -= u64::from(self.keys.contains_key(key));
+        }
+        cost.changes += deletions * KEY_DELETION;
+        // The staged file has only a part of the uploaded one, and is compressed alike.
+        cost.file = cost.file.min(file_len);
+        cost.log += cost.file;
+        cost
+    }
+
+    /// Splits a backup into the file and the batches of keys that stage it under `id`.
+    pub fn split_for_staging(
+        &self,
+        mut backup: State,
+        id: u128,
+        cost: RestoreCost,
+    ) -> io::Result<(Bytes, Vec<KeyBatch>)> {
+        let mut batches = Vec::new();
+        let mut batch =
+            KeyBatch { id, offset: 0, rows: Vec::new(), pending: cost.data + cost.changes };
+        let mut batch_size = 0;
+        for (key, row) in std::mem::take(&mut backup.keys).iter() {
+            if !self.stages_as_row(row) {
+                backup.keys.insert(KeyVersion::of(key.clone(), row.clone()));
+                continue;
+            }
+            if batch_size >= limits::RESTORE_CHUNK as u64 {
+                let offset = batch.offset + batch.rows.len() as u64;
+                let next = KeyBatch { offset, rows: Vec::new(), ..batch };
+                batches.push(std::mem::replace(&mut batch, next));
+                batch_size = 0;
+            }
+            batch.rows.push((key.clone(), row.clone()));
+            batch.pending = batch.pending.saturating_sub(self.staged_size(key, row));
+            batch_size += key_overhead(key) + row.value.len() as u64;
+        }
+        // Even without keys, it announces the memory of the final command.
+        if self.supports(Feature::StagedKeys) {
+            batches.push(batch);
+        }
+        // A buffer that doubles as it grows would exceed the cost.
+        let mut file = Vec::with_capacity(cost.file as usize + limits::RESTORE_CHUNK);
+        backup.back_up(&mut file)?;
+        Ok((file.into(), batches))
+    }
+}
+
+fn encoded_size(key: &[u8], row: &KeyRow) -> u64 {
+    ENCODED_OVERHEAD + (key.len() + row.value.len()) as u64
+}
