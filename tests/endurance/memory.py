@@ -59,6 +59,7 @@ from .memory_quota import (
 )
 from .memory_restores import (
     check_commands_beside_server,
+    check_etcd_file_beside_server,
     check_previews_of_repeated_values,
     check_restore_beside_busy_servers,
     check_restore_beside_full_server,
@@ -467,6 +468,7 @@ def cells():
         "overload/restores/new-clients": (check_restore_beside_new_clients,),
         "overload/restores/full-volumes": (check_restore_beside_full_volumes,),
         "overload/commands": (check_commands_beside_server,),
+        "overload/etcd-file": (check_etcd_file_beside_server,),
         "configured-limit": (check_configured_limit,),
         "small-follower/update": (check_update_of_small_server,),
         "small-follower/reads": (check_reads_through_small_server,),

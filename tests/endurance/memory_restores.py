@@ -150,22 +150,46 @@ def check_previews_of_repeated_values(cluster):
     require_reads(server)
 
 
+def run_beside(server, words, stdin):
+    """Runs `remora snapshot` within the server's limit, as `kubectl exec` does. Returns its peak memory."""
+    with open(stdin, "rb") as file:
+        command = [server.cluster.program, "snapshot", *words]
+        streams = {"stdin": file, "stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
+        process = subprocess.Popen(command, preexec_fn=server.set_limits, **streams)  # noqa: PLW1509 - as for agents
+        with contextlib.closing(process.stderr):
+            error = process.stderr.read()
+        _, status, usage = os.wait4(process.pid, 0)
+    require(status == 0, f"{words[0]}: {error}")
+    server.cluster.remarks.append(f"{words[0]} {usage.ru_maxrss // KIB} MiB")
+    return usage.ru_maxrss * KIB
+
+
 def check_commands_beside_server(cluster):
-    """The commands share the server's limit, as with `kubectl exec`, and use pipes."""
+    """The commands share the server's limit, and use pipes."""
     server = cluster.start_server()
     backup, expected = save_full_store(server, SERVER)
     address = ["--http-addr", f"{server.ip}:{HTTP_PORT}"]
     for words in (["save", "-", *address], ["inspect", "-"], ["restore", "-", *address]):
-        with open(backup, "rb") as file:
-            command = [cluster.program, "snapshot", *words]
-            streams = {"stdin": file, "stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
-            process = subprocess.Popen(command, preexec_fn=server.set_limits, **streams)  # noqa: PLW1509 - as for agents
-            with contextlib.closing(process.stderr):
-                error = process.stderr.read()
-            _, status, usage = os.wait4(process.pid, 0)
-        require(status == 0, f"{words[0]}: {error}")
-        cluster.remarks.append(f"{words[0]} {usage.ru_maxrss // KIB} MiB")
+        run_beside(server, words, backup)
     require(count_rows(server)[0] == expected, "keys are missing after the restore")
+
+
+def check_etcd_file_beside_server(cluster):
+    """The same with a snapshot of etcd whose values nearly fill the quota."""
+    count, size = 150, 500 * KIB
+    source = subprocess.Popen(["etcd", "--data-dir", cluster.directory / "etcd"], stderr=subprocess.DEVNULL)
+    cluster.cleanup.callback(source.wait)
+    cluster.cleanup.callback(source.kill)
+    etcdctl = partial(subprocess.run, capture_output=True, check=False)
+    wait_until("etcd serves", lambda: etcdctl(["etcdctl", "endpoint", "health"]).returncode == 0)
+    for number in range(count):
+        etcdctl(["etcdctl", "put", f"k/{number}"], input=os.urandom(size), check=True)
+    snapshot = cluster.directory / "etcd.db"
+    etcdctl(["etcdctl", "snapshot", "save", snapshot], check=True)
+    server = cluster.start_server()
+    for words in (["inspect", snapshot], ["restore", snapshot, "--http-addr", f"{server.ip}:{HTTP_PORT}"]):
+        require(run_beside(server, words, os.devnull) < count * size, f"{words[0]} holds the values")
+    require(count_rows(server)[0] == str(count), "keys are missing after the restore")
 
 
 def check_restore_beside_new_clients(cluster):
