@@ -90,10 +90,10 @@ impl Replica {
         self.shared.topics.notify_all(Revision::MAX);
     }
 
-    /// Gives DNS and upstreams a catalog that is current now, for as long as the state is behind it.
+    /// Gives DNS and upstreams a catalog of that age, for as long as the state is behind it.
     /// `has_changed` is false if only its position has advanced.
-    pub fn follow_newer_catalog(&self, state: Arc<State>, has_changed: bool) {
-        let newer = LastCatalog { state, kept_at: Instant::now(), age: Duration::ZERO };
+    pub fn follow_newer_catalog(&self, state: Arc<State>, age: Duration, has_changed: bool) {
+        let newer = LastCatalog { state, kept_at: Instant::now(), age };
         self.shared.newer_catalog.store(Some(Arc::new(newer)));
         if has_changed {
             self.shared.topics.notify_all(Revision::MAX);
@@ -106,7 +106,11 @@ impl Replica {
     }
 
     pub fn newer_catalog_age(&self) -> Option<Duration> {
-        self.shared.newer_catalog.load().as_ref().map(|newer| newer.kept_at.elapsed())
+        self.shared
+            .newer_catalog
+            .load()
+            .as_ref()
+            .map(|newer| newer.age.saturating_add(newer.kept_at.elapsed()))
     }
 
     /// Returns the age of the last catalog, if DNS and upstreams are using it.

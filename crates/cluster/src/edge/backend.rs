@@ -217,7 +217,8 @@ impl Edge {
         };
         let cluster_status = self.cluster_status();
         let path = last.path.iter().copied().chain([self.id()]).collect();
-        let bypass = self.bypass.snapshot().has_catalog().then(|| self.bypass.clone());
+        let bypass_age = self.replica.newer_catalog_age();
+        let bypass = bypass_age.map(|_| self.bypass.clone());
         let status = SourceStatus {
             id: self.id(),
             leader: cluster_status.leader,
@@ -229,7 +230,7 @@ impl Edge {
             surveys: self.surveys.current(),
             // A relay leaves a slow source itself.
             is_slow: false,
-            has_bypass: bypass.is_some(),
+            bypass_age,
         };
         Some(SourceState { status, closed, bypass })
     }

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Level, StatusBoard};
 use remora_replica::Replica;
@@ -21,6 +21,7 @@ use remora_state::Topic;
 
 use super::receiver::CurrentSource;
 use super::source_search::{SourceError, Sources, next_frame};
+use crate::peer::status::LEADERLESS;
 use crate::replication::apply_stream::StreamApplier;
 
 const SUBJECT: &str = "cluster/congestion";
@@ -92,16 +93,24 @@ impl CatalogBypass {
         let bypass = applier.replica();
         let changes = bypass.watch([Topic::All]);
         applier.begin();
+        // The first frame is a heartbeat.
+        let (mut heard, mut source_age) = (Instant::now(), Duration::ZERO);
         loop {
             let frame = next_frame(&mut stream, SILENCE).await?;
             let mark = changes.mark();
-            applier.take(frame)?;
+            if let Some(status) = applier.take(frame)? {
+                heard = Instant::now();
+                source_age = status.last_contact.min(status.bypass_age.unwrap_or(Duration::MAX));
+            }
             if !applier.state().has_catalog() {
                 continue;
             }
+            let age = source_age.saturating_add(heard.elapsed());
             // Most frames only advance the position, and need wake nobody.
-            sources.replica.follow_newer_catalog(bypass.snapshot(), !mark.is_unchanged());
-            if !status_board.contains(SUBJECT) {
+            sources.replica.follow_newer_catalog(bypass.snapshot(), age, !mark.is_unchanged());
+            if source_age > LEADERLESS {
+                status_board.clear(SUBJECT);
+            } else if !status_board.contains(SUBJECT) {
                 status_board.set_with_advice(SUBJECT, Level::Warning, CONGESTED.to_owned(), ADVICE);
             }
         }
@@ -119,7 +128,7 @@ async fn until_over(sources: &Sources, bypass: &Replica, source: SocketAddr) {
         let Some(current) = upstream.as_ref().filter(|current| current.addr == source) else {
             return;
         };
-        let is_delayed = current.status.has_bypass || current.heard.elapsed() > OVERDUE;
+        let is_delayed = current.status.bypass_age.is_some() || current.heard.elapsed() > OVERDUE;
         if !is_delayed && !goal.is_ahead_of(&sources.replica.snapshot()) {
             return;
         }
@@ -136,13 +145,11 @@ fn is_worthwhile(source: &CurrentSource, holds_all_keys: bool, catalog: u64) -> 
     }
     let is_congested = holds_all_keys && source.heard.elapsed() > OVERDUE;
     let is_cheap = catalog / ENCODING_RATIO <= source.bytes_since_heard + SMALL_SNAPSHOT;
-    source.status.has_bypass || (is_congested && is_cheap)
+    source.status.bypass_age.is_some() || (is_congested && is_cheap)
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
     use crate::replication::messages::SourceStatus;
 
@@ -164,7 +171,7 @@ mod tests {
         let long_congested = CurrentSource { bytes_since_heard: 4 << 20, ..congested.clone() };
         let status = SourceStatus { last_contact: Duration::MAX, ..SourceStatus::default() };
         let leaderless = CurrentSource { status, ..current.clone() };
-        let status = SourceStatus { has_bypass: true, ..SourceStatus::default() };
+        let status = SourceStatus { bypass_age: Some(Duration::ZERO), ..SourceStatus::default() };
         let congested_relay = CurrentSource { status, ..current.clone() };
         for (case, source, holds_all_keys, catalog, expected) in [
             ("no heartbeats", &congested, true, 1 << 20, true),

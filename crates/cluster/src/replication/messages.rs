@@ -112,9 +112,9 @@ pub struct SourceStatus {
     /// The upstream applies each entry late, because its disk is slow. Older releases do not send it.
     #[serde(deserialize_with = "if_sent")]
     pub is_slow: bool,
-    /// The upstream is a relay that lags, and has a newer catalog for streams with `is_bypass`.
+    /// The upstream is a relay that lags, and has a newer catalog of this age for streams with `is_bypass`.
     #[serde(deserialize_with = "if_sent")]
-    pub has_bypass: bool,
+    pub bypass_age: Option<Duration>,
 }
 
 /// The start of the snapshot of a view.

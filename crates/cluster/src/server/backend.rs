@@ -502,7 +502,7 @@ impl Server {
             path: Vec::new(),
             surveys: self.surveys.open.current(),
             is_slow: self.raft.is_disk_slow(),
-            has_bypass: false,
+            bypass_age: None,
         }
     }
 }

@@ -71,6 +71,26 @@ async fn the_catalog_overtakes_the_keys_on_a_slow_link() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_newer_catalog_stays_and_ages_when_the_servers_are_lost() {
+    let (world, network) = World::with_test_network();
+    let server = world.servers(1).await.remove(0);
+    let relay = start(world.relay("r1", &[server.addr()])).await;
+    let edge = start(world.edge("e1", &[relay.addr()])).await;
+    network.block("e1", server.name());
+    network.throttle(server.name(), "r1", SLOW);
+    put_large_keys(&server, KEYS).await;
+    register(&server, "db").await;
+    sleep(Duration::from_secs(5)).await;
+    network.cut_both_ways(server.name(), "r1");
+    sleep(Duration::from_secs(30)).await;
+    for agent in [&relay, &edge] {
+        assert!(resolves(agent, "db"));
+        assert!(agent.cluster.catalog_age().unwrap().duration() >= Duration::from_secs(29));
+        assert!(!agent.status_board().contains(CONGESTED), "{}", agent.name());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn neither_a_burst_on_a_fast_link_nor_an_outage_opens_a_bypass() {
     let (world, network) = World::with_test_network();
     let mut servers = world.servers(3).await;
