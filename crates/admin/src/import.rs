@@ -34,6 +34,9 @@ pub async fn etcd(
                     true or false, and the number `source`";
         return Err(ApiError::Request(text.to_owned()));
     };
+    if !dry_run {
+        parts.cluster.discard_staged_import().await;
+    }
     let body = pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT);
     let data = parts.cluster.read_backup(BackupPart::All, body).await.map_err(upload_failure)?;
     let options = ImportOptions { force, with_access, stale, source };

@@ -114,7 +114,7 @@ impl MemoryGuard {
 
     /// Returns whether a snapshot is not worth its transfer.
     pub(crate) fn refuses(&self, id: SnapshotId) -> bool {
-        // A state is larger than its file.
+        // A state is larger than its file, except during a restore. A smaller snapshot follows that.
         if id.total > self.memory.two_states() {
             self.refuse(id);
         }

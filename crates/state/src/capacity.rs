@@ -79,7 +79,7 @@ pub struct MajorityCapacity {
     pub total: u64,
     /// The same for now, while memory or disks are short.
     pub available: u64,
-    /// The memory for the old data, the file and the new data of a restore together.
+    /// The memory for the old data, what is staged and the new data of a restore together.
     pub restore: u64,
 }
 
@@ -168,7 +168,7 @@ impl Bounds {
         self.live.saturating_sub(self.weigh(usage).keys) + self.total / 8
     }
 
-    /// Returns the memory for a backup's file and its data together.
+    /// Returns the memory for what is staged and what is decoded from that.
     pub(crate) fn restore_room(self, usage: Usage) -> u64 {
         self.restore_room.saturating_sub(usage.live())
     }
@@ -179,7 +179,7 @@ impl Bounds {
     }
 
     /// Returns how much live data may be read from the staged file, in bytes of the quota. A server
-    /// holds the old data, the file and the new data at once.
+    /// holds the old data, all that is staged and that data at once.
     pub(crate) fn restored(self, usage: Usage) -> u64 {
         self.max_restored.min(self.restore_room(usage).saturating_sub(usage.staged))
     }

@@ -102,6 +102,15 @@ impl Cluster {
         run_blocking(preview).await.map_err(|error| ImportError::Unknown(error.to_string()))?
     }
 
+    /// Deletes what an interrupted import has staged. It would block the next one, and count against its
+    /// memory, until it expires.
+    pub async fn discard_staged_import(&self) {
+        let staged = self.snapshot().staging().map(|staging| staging.id);
+        if let Some(id) = staged.filter(|id| ImportId(*id).is_import()) {
+            self.unstage(id).await;
+        }
+    }
+
     /// Imports etcd's data: all of it or nothing.
     pub async fn import_etcd(
         &self,
@@ -113,11 +122,6 @@ impl Cluster {
         let preview = self.preview_import(&data, options).await?;
         if preview.repeated {
             return Ok(preview);
-        }
-        // The pieces of an interrupted import would block this one until they expire.
-        let staged = self.snapshot().staging().map(|staging| staging.id);
-        if let Some(id) = staged.filter(|id| ImportId(*id).is_import()) {
-            self.unstage(id).await;
         }
         let ImportId(id) = ImportId::new(options.source, rng::random());
         let mut upload = StagedUpload::new(self, requester, id);

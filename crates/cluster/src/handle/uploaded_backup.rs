@@ -5,10 +5,12 @@
 //! are shared with it, so a recent backup needs little memory.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
 
 use remora_lifecycle::{memory, run_blocking};
 use remora_model::limits;
@@ -19,6 +21,8 @@ use super::etcd_trailer::TrailerStripper;
 use crate::peer::messages::health::Room;
 use crate::server::restore_room;
 
+/// After this, an upload goes on beside the one before it, whose client may have stalled.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bytes of a backup that are decoded at once.
 const BATCH: usize = 256 * 1024;
 /// Repeated values compress so well that even this can unpack to 8 MiB.
@@ -41,7 +45,7 @@ pub struct UploadedBackup {
     /// Zero for [`BackupPart::Keys`].
     pub(super) cost: RestoreCost,
     /// Uploads take turns, because two that fit one at a time could both run out of memory.
-    pub turn: OwnedMutexGuard<()>,
+    pub turn: Option<OwnedMutexGuard<()>>,
 }
 
 /// A backup whose pieces are arriving. It is boxed, because each future on its way would have a copy of
@@ -63,7 +67,7 @@ impl Cluster {
         part: BackupPart,
         pieces: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<Result<UploadedBackup, BackupError>, E> {
-        let turn = self.upload_turn.clone().lock_owned().await;
+        let turn = timeout(TURN_TIMEOUT, self.upload_turn.clone().lock_owned()).await.ok();
         let mut intake = Intake::new(&self.snapshot(), &part);
         let mut pieces = pin!(pieces);
         while let Some(piece) = pieces.next().await {

@@ -98,7 +98,7 @@ impl Server {
             }
             PeerRequest::AdoptAuthority(bundle) => rotation::adopt(self, &bundle).await,
             PeerRequest::CheckRoom(room) => {
-                PeerResponse::Shortage(restore_room::shortage(self, room).await)
+                PeerResponse::Shortage(restore_room::answer(self, room).await)
             }
             PeerRequest::ListUnreachable => liveness::liveness(self).into(),
             // The authorizer answers these requests, because it knows the caller.

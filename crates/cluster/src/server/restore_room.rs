@@ -18,18 +18,24 @@ use crate::peer::messages::health::{Room, Shortage};
 /// A server that does not answer is probably down, and applies the restore before it has clients again.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns what this server lacks of `room`.
-pub async fn shortage(server: &Server, room: Room) -> Shortage {
-    let (budget, state) = (memory::budget(), server.replica.snapshot());
+/// Answers the server that has the upload.
+pub async fn answer(server: &Server, room: Room) -> Shortage {
     // A smaller server must limit no other. It stays behind if the restore does not fit.
-    let is_smaller = state.is_below_majority(budget.server().two_states());
-    let live = state.usage().live();
-    drop(state);
-    let has_disk = server.raft.disk_usage().is_none_or(|disk| disk.can_stage(live, room.disk));
+    let is_smaller =
+        server.replica.snapshot().is_below_majority(memory::budget().server().two_states());
     Shortage {
-        lacks_memory: !is_smaller && !budget.make_room_for(room.memory as usize).await,
-        lacks_disk: room.disk > 0 && !has_disk,
+        lacks_memory: !is_smaller && lacks_memory(room).await,
+        lacks_disk: lacks_disk(server, room),
     }
+}
+
+async fn lacks_memory(room: Room) -> bool {
+    !memory::budget().make_room_for(room.memory as usize).await
+}
+
+fn lacks_disk(server: &Server, room: Room) -> bool {
+    let live = server.replica.snapshot().usage().live();
+    room.disk > 0 && server.raft.disk_usage().is_some_and(|disk| !disk.can_stage(live, room.disk))
 }
 
 /// Fails unless this server has the room `own`, and the others have `others`.
@@ -46,7 +52,9 @@ pub async fn check(server: &Server, own: Room, others: Room) -> Result<(), Backu
         Some((id, call.send(&server.pool, addr, TIMEOUT).await.ok()?))
     };
     let answers: Vec<_> = join_all(ids.into_iter().map(ask)).await.into_iter().flatten().collect();
-    decide((server.id(), shortage(server, own).await), &answers, &server.cluster_status().voters)
+    let own =
+        Shortage { lacks_memory: lacks_memory(own).await, lacks_disk: lacks_disk(server, own) };
+    decide((server.id(), own), &answers, &server.cluster_status().voters)
 }
 
 /// `others` has the servers that have answered.

@@ -11,7 +11,8 @@ use super::TestStore;
 use super::logs::{log, log_at};
 use super::restore::{backup, restore, stage};
 use crate::{
-    BackupReader, Command, KeyBatch, LEVEL, Outcome, Put, RestoreCost, SnapshotScope, State,
+    BackupReader, Command, Decoder, KeyBatch, LEVEL, Outcome, Put, RestoreCost, SnapshotScope,
+    State,
 };
 
 const ID: u128 = 7;
@@ -87,6 +88,17 @@ fn the_restored_keys_are_the_staged_rows() {
             staging.keys.iter().all(|(key, row)| Arc::ptr_eq(row, store.state.key(key).unwrap()))
         );
     }
+}
+
+#[test]
+fn a_server_that_has_missed_the_end_of_a_restore_needs_no_room_for_its_keys() {
+    let level = Feature::StagedKeys.level();
+    let mut store = store_with(level, 2, &[1 << 19; 8]);
+    stage_split(&mut store, &backup(&store_with(level, 1, &[1 << 19; 8]).state));
+    let mut decoder =
+        Decoder::new(SCOPE).sharing_rows_with(&store.state).with_memory_limit(1 << 20);
+    run(&mut store, Command::Restore { id: ID, lineage: 99 });
+    assert_eq!(decoder.push(&store.state.encode(SCOPE)), Ok(()));
 }
 
 #[test]
