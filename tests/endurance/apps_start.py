@@ -1,8 +1,11 @@
 """The cells apps/start: an edge starts before its host's network is complete, or on a slow link."""
 
+import contextlib
+import http.client
 import os
 import threading
 
+from harness.server import HTTP_PORT
 from harness.wait import require
 
 from .apps_network import ROUTER, run_ip
@@ -11,11 +14,13 @@ from .cluster import Cluster, observe, run, wait_until
 
 LAN_ADDRESS = "198.51.100.5"
 VPN_ADDRESS = "203.0.113.5"
+UPSTREAM_PORT = 9001
 
 
 def cells():
     return {
         "apps/start/late-vpn": late_vpn,
+        "apps/start/slow-link/deploy": deploy_beside_large_writes,
         "apps/start/slow-link/renewal": renewal_beside_a_large_read,
         "apps/start/slow-link/slot": slot_beside_a_large_prefix,
     }
@@ -55,6 +60,41 @@ def put_large_keys(server):
 
 def slow_down(link):
     run("tc", "qdisc", "add", "dev", link, "root", "tbf", "rate", "1mbit", "burst", "16k", "latency", "100ms")
+
+
+def deploy_beside_large_writes():
+    """Calls follow an instance to its new port, while earlier keys are still on their way."""
+    with Cluster() as cluster:
+        site = Site(cluster, "edge")
+        site.start_servers(1, {})
+        server, edge = site.servers[0], site.add_edge("edge")
+        edge.config["upstreams"] = [{"service": "web", "listen": f"{edge.ip}:{UPSTREAM_PORT}", "protocol": "http"}]
+
+        def deploy(port):
+            instance = {"Node": "host", "Address": server.ip, "Service": {"Service": "web", "Port": port}}
+            server.must("PUT", "/v1/catalog/register", instance)
+
+        def is_served():
+            with contextlib.closing(http.client.HTTPConnection(edge.ip, UPSTREAM_PORT, timeout=10)) as connection:
+                connection.request("GET", "/livez")
+                return connection.getresponse().status == 200
+
+        def has_keys():
+            return edge.call("GET", "/v1/kv/large/15?stale").status == 200
+
+        deploy(1)
+        edge.start().wait_ready()
+        require(not is_served(), "the old instance answers")
+        slow_down("host1")
+        put_large_keys(server)
+        # The server's own API stands in for the app.
+        deploy(HTTP_PORT)
+        wait_until("calls reach the new instance", is_served)
+        require(not has_keys(), "the catalog has waited for the keys")
+        wait_until("the status explains the delay", lambda: "second stream" in edge.diagnose())
+        wait_until("the keys arrive", has_keys, seconds=120)
+        wait_until("the status is clear", lambda: "second stream" not in edge.diagnose())
+        require(is_served(), "calls have gone back to the old instance")
 
 
 def renewal_beside_a_large_read():
