@@ -91,7 +91,7 @@ pub async fn restore(
     let pieces = unpack_upload(pieces(request.into_body(), limits::HTTP_BODY_TIMEOUT));
     match parts.cluster.restore(&requester, options, pieces).await.map_err(upload_failure)? {
         Ok(Restored { revision, keys }) => Ok(json(&RestoreResponse { revision, keys })),
-        Err(error) => Err(restore_failure(error)),
+        Err(error) => Err(ApiError::Other(status_of(&error), error.to_string())),
     }
 }
 
@@ -112,15 +112,13 @@ fn restore_options(uri: &Uri) -> RestoreOptions {
     RestoreOptions { with_access: is_set("with_access"), allow_open: is_set("allow_open") }
 }
 
-fn restore_failure(error: impl Into<RestoreError>) -> ApiError {
-    let error = error.into();
-    let status = match error {
+fn status_of(error: &RestoreError) -> StatusCode {
+    match error {
         RestoreError::Backup(BackupError::NoRoomToRead) => StatusCode::INSUFFICIENT_STORAGE,
         RestoreError::Backup(_) | RestoreError::Refused(_) => StatusCode::BAD_REQUEST,
         RestoreError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    ApiError::Other(status, error.to_string())
+    }
 }
 
 /// Fails unless this agent has the whole state. A server that has stopped applying would wait for it in

@@ -12,7 +12,7 @@ use remora_model::limits;
 use remora_state::{BackupError, KEY_DELETION, Safeguards, State};
 
 use super::differences::differing_keys;
-use super::{restore_failure, upload_failure};
+use super::{status_of, upload_failure};
 use crate::AdminParts;
 use crate::cluster::{ApiError, Result};
 
@@ -62,7 +62,7 @@ impl Transition {
         };
         let file = unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT));
         let uploaded = parts.cluster.read_backup(part, file).await.map_err(upload_failure)?;
-        let UploadedBackup { state: backup, turn, .. } = uploaded.map_err(restore_failure)?;
+        let UploadedBackup { state: backup, turn, .. } = uploaded.map_err(refusal)?;
         let before = parts.cluster.read(Consistency::Linearizable).await?;
         let safeguards = parts.cluster.safeguards();
         let result = run_blocking(move || {
@@ -79,12 +79,17 @@ impl Transition {
             let _reservation = pool.reserve(changes * KEY_DELETION as usize);
             // The verdict on everything includes this memory.
             if matches!(extent, Extent::Keys(_)) && !memory::budget().has_room_for(pool.used()) {
-                return Err(restore_failure(BackupError::NoRoomToRead));
+                return Err(refusal(BackupError::NoRoomToRead));
             }
             Transition::new(before, *backup, safeguards, &extent).and_then(work)
         });
         result.await.map_err(|error| ApiError::Failed(error.to_string()))?
     }
+}
+
+fn refusal(error: BackupError) -> ApiError {
+    let text = error.to_string();
+    ApiError::Other(status_of(&error.into()), text)
 }
 
 fn invalid(error: impl ToString) -> ApiError {

@@ -21,7 +21,7 @@ use crate::peer::error::ProposeError;
 /// The reason why a backup was not restored. Only an unknown outcome may have changed anything.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    #[error(transparent)]
+    #[error("nothing was restored: {0}")]
     Backup(#[from] BackupError),
     #[error(transparent)]
     Refused(#[from] CommandRejected),
