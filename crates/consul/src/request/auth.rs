@@ -21,7 +21,6 @@ use crate::context::ConsulContext;
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::ConsulError;
 use crate::http::params::Params;
-use crate::routes::Endpoint;
 
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 pub const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
@@ -86,10 +85,7 @@ impl ConsulRequest<'_> {
             return Ok(());
         }
         // A change that this agent has not received yet may forbid the request.
-        // Sessions are only proposed, so a server without any data can still take those of its apps.
-        let is_session =
-            matches!(self.route.endpoint, Endpoint::SessionCreate | Endpoint::SessionDestroy);
-        let state = if self.route.endpoint.concerns_own_node() || is_session {
+        let state = if self.route.endpoint.concerns_own_node() {
             self.frontend.cluster.synced_own_node().await?
         } else {
             self.frontend.cluster.synced().await?
