@@ -33,8 +33,17 @@ fails 'rejects its config' ssh $host 'dpkg --install remora_*.deb'
 [ "$(unit InvocationID)" = "$before" ]
 configure "$busy_port"
 for _ in 1 2; do fails 'has exited' ssh $host dpkg --configure remora; done
+# Meanwhile systemd has restarted it in vain, and is waiting for the next attempt.
+has_restarted() { [ "$(unit NRestarts)" != 0 ]; }
+is_waiting() { [ "$(unit SubState)" = auto-restart ]; }
+await has_restarted
+on $host 'mkdir /run/systemd/system/remora.service.d
+    printf "[Service]\nRestartSec=1h\n" >/run/systemd/system/remora.service.d/wait.conf
+    systemctl daemon-reload'
+await is_waiting
 configure ''
 ssh $host dpkg --configure remora
+on $host 'rm -r /run/systemd/system/remora.service.d; systemctl daemon-reload'
 has_data
 
 # An upgrade restarts the agent with the new file, and keeps config and data.
