@@ -90,6 +90,10 @@ impl Staging {
 }
 
 impl State {
+    pub(crate) fn staged_under(&self, id: u128) -> Option<&Staging> {
+        self.staging.as_ref().filter(|staging| staging.id == id)
+    }
+
     /// Returns this state's own copy of an equal row, so that the value takes no further memory.
     pub(crate) fn shared_row(&self, key: &[u8], row: &KeyRow) -> Option<&Arc<KeyRow>> {
         self.keys.get(key).filter(|own| ***own == *row)

@@ -18,8 +18,9 @@ pub(super) fn import_etcd(
 ) -> Result<Outcome, CommandRejected> {
     let base = change_set.base();
     base.require_level(Feature::EtcdImport.level())?;
-    let staging = base.staging.as_ref().filter(|staging| staging.id == id);
-    let staging = staging.ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
+    let staging = base
+        .staged_under(id)
+        .ok_or_else(|| ImportRejected::Invalid("nothing was staged".into()))?;
     let source = staging.read(base).map_err(|error| ImportRejected::Invalid(error.to_string()))?;
     let Plan { summary, rows, rebase, .. } = plan(base, &source, id, force, safeguards)?;
     change_set.extend(rows);

@@ -22,7 +22,7 @@ use crate::import_record::ImportRecord;
 use crate::prepared_query::QueryRow;
 use crate::rows::{ID_GAP, Key, LockDelay, SessionRow};
 use crate::snapshot::backup::BackupError;
-use crate::staging::{KeyBatch, KeyMemory, Piece, StagedKeys, Staging};
+use crate::staging::{KeyBatch, KeyMemory, Piece, StagedKeys};
 
 /// How far counters are advanced when the newest acknowledged writes may be lost, so that no
 /// revision or index is assigned twice.
@@ -64,7 +64,7 @@ pub(super) fn stage_keys(
     let base = change_set.base();
     base.require_level(Feature::StagedKeys.level())?;
     let refused = |why: String| Err(CommandRejected::Restore(why));
-    let staging = staged_under(base, batch.id)?;
+    let staging = base.staged_under(batch.id).ok_or_else(nothing_staged)?;
     if batch.offset != staging.keys.len() as u64 {
         return refused(format!(
             "got the keys after {}, expected those after {}",
@@ -90,13 +90,12 @@ pub(super) fn stage_keys(
     Ok(Outcome::Done)
 }
 
-fn staged_under(base: &State, id: u128) -> Result<&Staging, CommandRejected> {
-    let staging = base.staging.as_ref().filter(|staging| staging.id == id);
-    staging.ok_or_else(|| CommandRejected::Restore("nothing was staged".to_owned()))
+fn nothing_staged() -> CommandRejected {
+    CommandRejected::Restore("nothing was staged".to_owned())
 }
 
 pub(super) fn unstage(change_set: &mut ChangeSet<'_>, id: u128) -> Outcome {
-    if change_set.base().staging.as_ref().is_some_and(|staging| staging.id == id) {
+    if change_set.base().staged_under(id).is_some() {
         change_set.push(Change::Staged(None));
     }
     Outcome::Done
@@ -113,7 +112,7 @@ pub(super) fn restore(
 }
 
 pub(super) fn read_staged(base: &State, id: u128) -> Result<State, CommandRejected> {
-    let staging = staged_under(base, id)?;
+    let staging = base.staged_under(id).ok_or_else(nothing_staged)?;
     let backup = staging.read(base).map_err(|error| CommandRejected::Restore(error.to_string()))?;
     base.require_level(backup.identity.level)?;
     Ok(backup)
