@@ -63,12 +63,14 @@ def slow_down(link):
 
 
 def deploy_beside_large_writes():
-    """Calls follow an instance to its new port, while earlier keys are still on their way."""
+    """Calls, files and lookups follow an instance to its new port, while earlier keys are still on their way."""
     with Cluster() as cluster:
         site = Site(cluster, "edge")
         site.start_servers(1, {})
         server, edge = site.servers[0], site.add_edge("edge")
         edge.config["upstreams"] = [{"service": "web", "listen": f"{edge.ip}:{UPSTREAM_PORT}", "protocol": "http"}]
+        template = "{{ service('web')[0].port }} {{ ls('large') | length }}"
+        edge.config["templates"] = [{"contents": template, "destination": str(site.file)}]
 
         def deploy(port):
             instance = {"Node": "host", "Address": server.ip, "Service": {"Service": "web", "Port": port}}
@@ -90,6 +92,10 @@ def deploy_beside_large_writes():
         # The server's own API stands in for the app.
         deploy(HTTP_PORT)
         wait_until("calls reach the new instance", is_served)
+        wait_until("the file has the new instance", lambda: site.file.read_text().startswith(f"{HTTP_PORT} "))
+        for mode in ("", "?stale"):
+            found = edge.must("GET", f"/v1/health/service/web{mode}").json()
+            require(found[0]["Service"]["Port"] == HTTP_PORT, f"a lookup over HTTP finds {found}")
         require(not has_keys(), "the catalog has waited for the keys")
         wait_until("the status explains the delay", lambda: "second stream" in edge.diagnose())
         wait_until("the keys arrive", has_keys, seconds=120)

@@ -155,7 +155,6 @@ def check_update_of_small_server(cluster):
         ending.join(DEADLINE / 2)
         require(not ending.is_alive(), "a watch stays open on the frozen state")
         watch.close()
-    session = wait_until("it creates a session", lambda: small.must("PUT", "/v1/session/create", {"Node": "s1"}))
     require(small.call("GET", "/v1/snapshot?stale").status >= 500, "it saves its frozen state")
     for command in ("save", "restore"):
         error = small.cli("snapshot", command, backup).stderr
@@ -168,8 +167,10 @@ def check_update_of_small_server(cluster):
             require(small.must("GET", f"/v1/kv/marker?{mode}").text == str(number), f"a read with {mode} is old")
         require(small.must(*etcd("kv/range", key=encode("marker"))).json()["kvs"], "a range is stale")
         require(small.must("GET", "/v1/catalog/service/web").json()[0]["ServicePort"] == number + 1, "a lookup is stale")
+        session = small.must("PUT", "/v1/session/create", {"Node": "s1"})
         for verb in ("acquire", "release"):
             require(small.must("PUT", f"/v1/kv/lock?{verb}={session.json()['ID']}").json(), f"cannot {verb} a lock")
+        small.must("PUT", f"/v1/session/destroy/{session.json()['ID']}")
         require(len(small.must("GET", "/v1/kv/k/1?recurse").body) > SERVER // 4, "a large read is short")
         # After a start, it has no data at all.
         small.kill()

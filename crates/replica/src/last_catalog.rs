@@ -1,7 +1,7 @@
 //! The catalog for DNS and upstreams while the state has none: until the first sync after a
-//! restart, or while the catalog does not fit into memory. Also a newer one, while the state lags.
+//! restart, or while the catalog does not fit into memory.
 //!
-//! Templates use neither. Their files may be newer, and stay as they are.
+//! Templates do not use it. Their files may be newer, and stay as they are.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,26 +15,35 @@ use remora_state::State;
 
 use super::{Replica, wall_time};
 
-pub(super) struct LastCatalog {
-    state: Arc<State>,
+/// A state that is kept beside the current one.
+pub(super) struct AgingState {
+    pub state: Arc<State>,
     kept_at: Instant,
     /// How old it was then.
     age: Duration,
 }
 
+impl AgingState {
+    pub fn new(state: Arc<State>, age: Duration) -> Arc<AgingState> {
+        Arc::new(AgingState { state, kept_at: Instant::now(), age })
+    }
+
+    pub fn age(&self) -> Duration {
+        self.age.saturating_add(self.kept_at.elapsed())
+    }
+}
+
 impl Replica {
     /// Returns the state that DNS and upstreams follow.
     pub fn lookup_snapshot(&self) -> Arc<State> {
-        let state = self.template_snapshot();
+        let newer = self.shared.newer_view.load();
+        let state = self.shared.frozen.load_full().unwrap_or_else(|| self.snapshot());
         if state.has_catalog() && !self.is_catching_up() {
-            return match &*self.shared.newer_catalog.load() {
-                // A recovered catalog may lack instances, until their agents have registered again.
-                Some(newer)
-                    if newer.state.is_ahead_of(&state) && !newer.state.is_recovery_of(&state) =>
-                {
-                    newer.state.clone()
-                }
-                _ => state,
+            return match &*newer {
+                // Not the overlay: the cache of DNS answers needs the index of the catalog.
+                Some(newer) if newer.state.supersedes_catalog_of(&state) => newer.state.clone(),
+                Some(_) => self.template_snapshot(),
+                None => state,
             };
         }
         match &*self.shared.last_catalog.load() {
@@ -85,38 +94,14 @@ impl Replica {
     /// Gives DNS and upstreams a catalog of that age, until a state with a catalog is installed.
     pub fn keep_last_catalog(&self, state: State, age: Duration) {
         let state = Arc::new(state.with_wall_clock(WallClock(Some(wall_time))));
-        let last = LastCatalog { state, kept_at: Instant::now(), age };
-        self.shared.last_catalog.store(Some(Arc::new(last)));
+        self.shared.last_catalog.store(Some(AgingState::new(state, age)));
         self.shared.topics.notify_all(Revision::MAX);
-    }
-
-    /// Gives DNS and upstreams a catalog of that age, for as long as the state is behind it.
-    /// `has_changed` is false if only its position has advanced.
-    pub fn follow_newer_catalog(&self, state: Arc<State>, age: Duration, has_changed: bool) {
-        let newer = LastCatalog { state, kept_at: Instant::now(), age };
-        self.shared.newer_catalog.store(Some(Arc::new(newer)));
-        if has_changed {
-            self.shared.topics.notify_all(Revision::MAX);
-        }
-    }
-
-    /// Frees that catalog. Call this once the state has caught up with it.
-    pub fn drop_newer_catalog(&self) {
-        self.shared.newer_catalog.store(None);
-    }
-
-    pub fn newer_catalog_age(&self) -> Option<Duration> {
-        self.shared
-            .newer_catalog
-            .load()
-            .as_ref()
-            .map(|newer| newer.age.saturating_add(newer.kept_at.elapsed()))
     }
 
     /// Returns the age of the last catalog, if DNS and upstreams are using it.
     pub fn last_catalog_age(&self) -> Option<Duration> {
         let last = self.shared.last_catalog.load_full()?;
         let is_used = self.is_catching_up() || !self.template_snapshot().has_catalog();
-        is_used.then(|| last.age.saturating_add(last.kept_at.elapsed()))
+        is_used.then(|| last.age())
     }
 }

@@ -8,6 +8,7 @@ mod backlog;
 mod feed;
 mod interval_tree;
 mod last_catalog;
+mod newer_view;
 mod subscriptions;
 mod view_subscriptions;
 
@@ -32,7 +33,7 @@ use remora_state::{
     Changes, KeyDiff, Outcome, Proposal, SnapshotScope, Staging, State, Topic, ViewChanges,
 };
 
-use last_catalog::LastCatalog;
+use last_catalog::AgingState;
 use subscriptions::Subscriptions;
 
 pub use backlog::Backlog;
@@ -57,11 +58,9 @@ pub struct Checksum {
 struct Shared {
     root: ArcSwap<State>,
     frozen: ArcSwapOption<State>,
-    last_catalog: ArcSwapOption<LastCatalog>,
-    /// See [`Replica::follow_newer_catalog`].
-    newer_catalog: ArcSwapOption<LastCatalog>,
-    /// See [`Replica::follow_access`].
-    newer_access: ArcSwapOption<State>,
+    last_catalog: ArcSwapOption<AgingState>,
+    /// See [`Replica::follow_newer_view`].
+    newer_view: ArcSwapOption<AgingState>,
     is_catching_up: AtomicBool,
     awaits_keys: AtomicBool,
     changed_rows: AtomicU64,
@@ -120,29 +119,6 @@ impl Replica {
     /// Returns the current state, which is that of a single log index.
     pub fn snapshot(&self) -> Arc<State> {
         self.shared.root.load_full()
-    }
-
-    /// Returns the current state, with the newest ACLs and users that this agent has. Requests are
-    /// judged by it. It may be the state of no single log index, so it must not be stored or sent.
-    pub fn client_snapshot(&self) -> Arc<State> {
-        let state = self.snapshot();
-        match &*self.shared.newer_access.load() {
-            Some(newer) if newer.applied().index > state.applied().index => {
-                Arc::new(state.with_access_of(newer))
-            }
-            _ => state,
-        }
-    }
-
-    /// Judges requests by the ACLs and users of `newer`, until this replica has caught up with it.
-    /// A server that is behind would otherwise honor tokens whose deletion it knows of.
-    pub fn follow_access(&self, newer: Arc<State>) {
-        let before = self.client_snapshot();
-        let is_changed = !newer.has_same_access(&before);
-        self.shared.newer_access.store(Some(newer));
-        if is_changed {
-            self.shared.topics.notify_all(Revision::MAX);
-        }
     }
 
     /// Returns the state that templates follow: the current one, unless it is frozen.

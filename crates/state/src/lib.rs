@@ -453,11 +453,6 @@ impl State {
         &self.acl
     }
 
-    /// Returns this state with the ACLs and users of another one.
-    pub fn with_access_of(&self, other: &State) -> State {
-        State { acl: other.acl.clone(), accounts: other.accounts.clone(), ..self.clone() }
-    }
-
     /// Returns whether another state of this cluster has the same ACLs and users.
     pub fn has_same_access(&self, other: &State) -> bool {
         self.acl.changes_since(&other.acl).next().is_none()

@@ -286,6 +286,34 @@ impl State {
         tables
     }
 
+    /// Returns this state with what a newer view of the same agent knows better: the ACLs and users, and
+    /// the catalog if it has one. Keys, sessions and the position stay as they are.
+    pub fn overlaid_with(&self, newer: &State) -> State {
+        let mut state = self.clone();
+        state.acl = newer.acl.clone();
+        state.accounts = newer.accounts.clone();
+        if newer.supersedes_catalog_of(self) {
+            state.catalog = newer.catalog.clone();
+            state.links = newer.links.clone();
+            state.queries = newer.queries.clone();
+            // A service that new policies withhold must not look like one without instances.
+            if self.view.is_some() || newer.view().is_some_and(|view| view.policies.is_some()) {
+                state.view = newer.view.clone();
+                state.held.get_or_insert_default();
+            }
+        }
+        state
+    }
+
+    /// Returns whether lookups should use this state's catalog instead of that of `other`. A recovered
+    /// catalog may lack instances, until their agents have registered again.
+    pub fn supersedes_catalog_of(&self, other: &State) -> bool {
+        self.has_catalog()
+            && other.has_catalog()
+            && self.is_ahead_of(other)
+            && !self.is_recovery_of(other)
+    }
+
     /// Marks a state that was read from the snapshot of an agent's view. Returns `None` if that
     /// agent has no such view in the snapshot.
     pub fn into_view(mut self, agent: NodeId, extent: Extent) -> Option<State> {

@@ -1,9 +1,9 @@
-//! Keeps DNS and upstreams current while the replication stream is congested.
+//! Keeps the catalog current while the replication stream is congested.
 //!
 //! A stream is ordered, so on a slow link a change of the catalog waits behind all earlier writes of
 //! keys, and calls go to instances that have left. For that time, a second stream carries a view of
-//! the catalog into a second replica. Lookups use that while it is ahead (`replica/last_catalog.rs`).
-//! Everything else stays on the agent's state, which is that of one log index.
+//! the catalog into a second replica. Lookups and templates use that while it is ahead
+//! (`replica/newer_view.rs`). Keys and linearizable reads wait for the main stream.
 //!
 //! The edges of a relay lag as much as the relay does. So it announces its bypass in its heartbeats,
 //! and serves theirs from it.
@@ -26,7 +26,7 @@ use crate::replication::apply_stream::StreamApplier;
 
 const SUBJECT: &str = "cluster/congestion";
 const CONGESTED: &str =
-    "changes reach this agent late: only its DNS and upstreams are current, by a second stream";
+    "changes reach this agent late: only its catalog is current, by a second stream";
 const ADVICE: &str = "If its link is slow, set `cluster.keys: in_use`, here or at its relay.";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,7 +64,7 @@ impl CatalogBypass {
             // Until the state has caught up, lookups would go back to an older catalog.
             let newer = bypass.snapshot();
             if newer.is_bootstrapped() && !newer.is_ahead_of(&sources.replica.snapshot()) {
-                sources.replica.drop_newer_catalog();
+                sources.replica.drop_newer_view();
                 self.applier.clear();
             }
         }
@@ -102,12 +102,14 @@ impl CatalogBypass {
                 heard = Instant::now();
                 source_age = status.last_contact.min(status.bypass_age.unwrap_or(Duration::MAX));
             }
-            if !applier.state().has_catalog() {
+            // Lookups would not use a recovered catalog, and go back to that of the main stream.
+            let newer = applier.state();
+            if !newer.has_catalog() || newer.is_recovery_of(&sources.replica.snapshot()) {
                 continue;
             }
             let age = source_age.saturating_add(heard.elapsed());
             // Most frames only advance the position, and need wake nobody.
-            sources.replica.follow_newer_catalog(bypass.snapshot(), age, !mark.is_unchanged());
+            sources.replica.follow_newer_view(bypass.snapshot(), age, !mark.is_unchanged());
             if source_age > LEADERLESS {
                 status_board.clear(SUBJECT);
             } else if !status_board.contains(SUBJECT) {

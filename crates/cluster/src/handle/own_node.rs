@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
+
 use remora_state::State;
 
 use super::Cluster;
@@ -23,10 +25,20 @@ impl Cluster {
 
     /// Like [`Cluster::synced`], for a request that concerns only this agent's node.
     pub async fn synced_own_node(&self) -> Result<Arc<State>, ReadError> {
-        match self.own_node_view() {
-            Some(view) => Ok(view),
-            None => self.synced().await,
+        if let Some(view) = self.own_node_view() {
+            return Ok(view);
         }
+        // A server that stalls at its start never syncs, and gets its view only a moment later.
+        tokio::select! {
+            biased;
+            state = self.synced() => state,
+            Some(view) = self.first_own_node_view() => Ok(view),
+        }
+    }
+
+    async fn first_own_node_view(&self) -> Option<Arc<State>> {
+        self.backend_slot.server()?.until_has_own_node().boxed().await;
+        self.own_node_view()
     }
 
     /// Returns a current state that has this agent's node, but does not count as a sync.

@@ -220,6 +220,13 @@ impl StreamApplier {
         }
     }
 
+    /// Creates the applier of a state beside the agent's main one, which nobody verifies.
+    pub fn secondary(mut writer: Writer, options: RequestOptions, level: u32) -> StreamApplier {
+        writer.disable_feed();
+        writer.exclude_from_budget();
+        StreamApplier::new(writer, options, level, ChecksumComparison::new(Counter::default()))
+    }
+
     pub fn silence(&self) -> Duration {
         self.silence
     }
@@ -265,18 +272,14 @@ impl StreamApplier {
     /// Returns an applier for the stream with the keys. No reader sees its state, so that may begin
     /// behind this one, with a snapshot that the source shares among its receivers.
     pub fn for_keys(&self) -> StreamApplier {
-        let (mut writer, _) = remora_replica::new(SnapshotScope::Shared);
-        writer.disable_feed();
-        writer.exclude_from_budget();
+        let (writer, _) = remora_replica::new(SnapshotScope::Shared);
         let earlier_history = self.options.history(self.state());
         let options = RequestOptions { earlier_history, is_starting: false, ..self.options };
-        StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
+        StreamApplier::secondary(writer, options, self.level)
     }
 
     /// Returns an applier for a second stream of the catalog (`edge/catalog_bypass.rs`).
-    pub fn for_bypass(&self, mut writer: Writer) -> StreamApplier {
-        writer.disable_feed();
-        writer.exclude_from_budget();
+    pub fn for_bypass(&self, writer: Writer) -> StreamApplier {
         let options = RequestOptions {
             max_extent: Extent::Catalog,
             // The main state may be held twice meanwhile, while its own snapshot arrives.
@@ -285,7 +288,7 @@ impl StreamApplier {
             is_bypass: true,
             ..self.options
         };
-        StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
+        StreamApplier::secondary(writer, options, self.level)
     }
 
     /// Frees the state.

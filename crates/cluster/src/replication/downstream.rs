@@ -70,8 +70,8 @@ pub fn replication_service(
         async move {
             let Some(request) = ReplicationRequest::decode(&body) else { return };
             let receiver = caller.peer.map(|peer| peer.id);
-            let bypass = (source.source_state)().and_then(|state| state.bypass);
-            let replica = bypass.filter(|_| request.is_bypass).unwrap_or(replica);
+            let bypass = request.is_bypass.then(|| (source.source_state)()?.bypass);
+            let replica = bypass.flatten().unwrap_or(replica);
             let downstream = Downstream::new(&source, &replica, stream);
             if let Err(error) = downstream.serve(receiver, request).await {
                 tracing::debug!(%error, "replication client disconnected");

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use prometheus_client::metrics::counter::Counter;
 use tokio::time::sleep;
 
 use remora_lifecycle::memory;
@@ -28,7 +27,6 @@ use super::Server;
 use crate::peer::error::{ProposeError, ReadError};
 use crate::peer::retry;
 use crate::replication::apply_stream::{RequestOptions, StreamApplier, StreamError};
-use crate::replication::checksum::ChecksumComparison;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -37,6 +35,11 @@ impl Server {
     pub fn own_node_snapshot(&self) -> Arc<State> {
         let (state, view) = (self.replica.snapshot(), self.own_node.snapshot());
         if view.applied().index > state.applied().index { view } else { state }
+    }
+
+    /// Returns once this server has received a view.
+    pub async fn until_has_own_node(&self) {
+        self.own_node.wait_for(1).await;
     }
 
     /// Returns whether this server knows that it lacks entries, from the leader's calls or its view.
@@ -92,13 +95,10 @@ impl Server {
 }
 
 /// Replicates the view into `writer` whenever the server is behind.
-pub async fn run(server: Arc<Server>, mut writer: Writer) {
-    writer.disable_feed();
-    writer.exclude_from_budget();
+pub async fn run(server: Arc<Server>, writer: Writer) {
     let mut options = RequestOptions::new(None, false, Extent::OwnNode);
     options.max_state = memory::budget().server().reserve();
-    let comparison = ChecksumComparison::new(Counter::default());
-    let mut applier = StreamApplier::new(writer, options, LEVEL, comparison);
+    let mut applier = StreamApplier::secondary(writer, options, LEVEL);
     loop {
         sleep(CHECK_INTERVAL).await;
         if !may_lack_entries(&server) {
@@ -147,7 +147,8 @@ async fn follow(
         if view.applied().index > applied {
             server.is_view_too_large.store(false, Ordering::Relaxed);
         }
-        server.replica.follow_access(view);
+        let has_changed = !view.has_same_access(&server.replica.client_snapshot());
+        server.replica.follow_newer_view(view, Duration::ZERO, has_changed);
     }
     Ok(())
 }

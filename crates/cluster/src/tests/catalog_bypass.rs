@@ -16,8 +16,11 @@ const SLOW: u32 = 125_000;
 const KEYS: usize = 24;
 const CONGESTED: &str = "by a second stream";
 
+/// Returns whether DNS and upstreams, templates and HTTP lookups all find the service.
 fn resolves(agent: &Agent, service: &str) -> bool {
-    agent.cluster.lookup_snapshot().healthy(service, None).count() == 1
+    let cluster = &agent.cluster;
+    let states = [cluster.lookup_snapshot(), cluster.template_snapshot(), cluster.snapshot()];
+    states.iter().all(|state| state.healthy(service, None).count() == 1)
 }
 
 async fn start(config: Config) -> Agent {
@@ -49,7 +52,7 @@ async fn the_catalog_overtakes_the_keys_on_a_slow_link() {
         sleep(Duration::from_secs(4)).await;
         assert!(resolves(&edge, "db"), "{has_relay} {max_extent:?}");
         assert!(edge.status_board().contains(CONGESTED), "{}", edge.status_board());
-        assert_eq!(edge.cluster.snapshot().healthy("db", None).count(), 0);
+        assert_eq!(edge.cluster.replica.snapshot().healthy("db", None).count(), 0);
 
         // Upstreams are woken, and DNS does not take its catalog for stale.
         sleep(Duration::from_secs(20)).await;

@@ -21,6 +21,7 @@ use crate::context::ConsulContext;
 use crate::http::acl_filter::AclFilter;
 use crate::http::error::ConsulError;
 use crate::http::params::Params;
+use crate::routes::Endpoint;
 
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 pub const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
@@ -84,8 +85,13 @@ impl ConsulRequest<'_> {
         if permission == RoutePermission::Open {
             return Ok(());
         }
+        // Sessions are only proposed, so a server that has stopped applying needs no data for them.
+        let endpoint = self.route.endpoint;
+        let needs_only_own_node = endpoint.concerns_own_node()
+            || matches!(endpoint, Endpoint::SessionCreate | Endpoint::SessionDestroy)
+                && self.frontend.cluster.has_deputy();
         // A change that this agent has not received yet may forbid the request.
-        let state = if self.route.endpoint.concerns_own_node() {
+        let state = if needs_only_own_node {
             self.frontend.cluster.synced_own_node().await?
         } else {
             self.frontend.cluster.synced().await?
