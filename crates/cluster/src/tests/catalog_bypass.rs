@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use remora_model::Folded;
 use remora_state::{Extent, Topic};
 
+use super::edge_policies::{self, POLICY, edge_with, set_rules};
 use super::extents::{put_large_keys, register};
 use super::world::{Agent, World, until};
 use crate::{CatalogAge, Config};
@@ -71,6 +72,32 @@ async fn the_catalog_overtakes_the_keys_on_a_slow_link() {
         assert_eq!(edge.cluster.replica.newer_catalog_age(), None);
         assert!(!edge.status_board().contains(CONGESTED));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_policies_arrive_with_the_newer_catalog_and_take_nothing_else_back() {
+    let (world, network) = World::with_test_network();
+    let server = Agent::start(edge_policies::server(&world)).await;
+    let db = r#"service "db" { policy = "read" }"#;
+    set_rules(&server, &format!(r#"{db} service "web" {{ policy = "read" }}"#)).await;
+    let relay = start(edge_with(&server, &[], world.relay("r1", &[server.addr()])).await).await;
+    let edge = start(edge_with(&server, &[POLICY], world.edge("e1", &[relay.addr()])).await).await;
+    network.block("e1", server.name());
+    network.throttle(server.name(), "r1", SLOW);
+    put_large_keys(&server, KEYS).await;
+    register(&server, "db").await;
+    register(&server, "web").await;
+    sleep(Duration::from_secs(5)).await;
+    assert!(resolves(&edge, "db") && resolves(&edge, "web"));
+
+    set_rules(&server, db).await;
+    for _ in 0..100 {
+        sleep(Duration::from_millis(100)).await;
+        assert!(resolves(&edge, "db"));
+        assert_eq!(edge.cluster.snapshot().holds_service("web"), resolves(&edge, "web"));
+    }
+    assert!(!edge.cluster.snapshot().holds_service("web"));
+    assert!(edge.cluster.replica.snapshot().holds_service("web"), "the main stream is behind");
 }
 
 #[tokio::test(start_paused = true)]

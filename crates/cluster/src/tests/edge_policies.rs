@@ -39,7 +39,7 @@ pub(super) async fn set_rules(server: &Agent, rules: &str) {
 }
 
 /// Creates a join token, and returns the config of an edge or a relay that joins with it.
-async fn edge_with(server: &Agent, policies: &[AclId], config: Config) -> Config {
+pub(super) async fn edge_with(server: &Agent, policies: &[AclId], config: Config) -> Config {
     let root = server.cluster.snapshot().identity().root.unwrap();
     let role = if config.role == ConfiguredRole::Relay { Role::Relay } else { Role::Edge };
     let token = JoinToken::generate(role, root).unwrap();
