@@ -52,6 +52,8 @@ struct Progress {
     written_before: u64,
     /// The rows that entries had changed before it.
     rows_before: u64,
+    /// The restores that had ended before it.
+    restores_before: u64,
     peak_state: u64,
     /// The state had shrunk before it.
     had_shrunk: bool,
@@ -82,11 +84,13 @@ impl Maintenance {
             {
                 let (written_before, rows_before) =
                     (self.pressure.written(), self.replica.changed_rows());
+                let restores_before = self.replica.ended_restores();
                 match take_snapshot(&self.core, &self.store).await {
                     Ok(()) => {
                         progress = Progress {
                             written_before,
                             rows_before,
+                            restores_before,
                             peak_state: retention.state,
                             had_shrunk: retention.has_shrunk(),
                         }
@@ -126,6 +130,7 @@ impl Maintenance {
             is_sending: self.store.is_sending(),
             peak_state: progress.peak_state,
             state,
+            has_ended_restore: self.replica.ended_restores() > progress.restores_before,
             capacity,
         }
     }

@@ -3,8 +3,8 @@
 //! The quota follows the majority, or an operator's setting, so any server may be sent more than it
 //! can hold. Were it killed, it would replay the same log and be killed again. Instead it *stalls*:
 //!
-//! * Its state machine skips entries, and the replica keeps its last state. If it stalls at its start,
-//!   that state is empty: a part of the log would revive revoked tokens and old values.
+//! * Its state machine skips entries, and the replica keeps its last state, without a staged restore.
+//!   If it stalls at its start, that state is empty: a part of the log would revive revoked tokens and old values.
 //! * It refuses further entries, starts no election and takes no snapshot. It still votes, and its
 //!   log keeps all that it has acknowledged, so nothing is lost.
 //! * Its own apps stay in discovery, through a view that `cluster` replicates from the leader.

@@ -64,6 +64,7 @@ struct Shared {
     is_catching_up: AtomicBool,
     awaits_keys: AtomicBool,
     changed_rows: AtomicU64,
+    ended_restores: AtomicU64,
     applied: watch::Sender<Applied>,
     topics: Subscriptions,
     /// Held from the moment at which readers see a state until its subscribers are woken.
@@ -157,6 +158,11 @@ impl Replica {
     /// Returns the number of rows that entries have changed since the start.
     pub fn changed_rows(&self) -> u64 {
         self.shared.changed_rows.load(Ordering::Relaxed)
+    }
+
+    /// Returns how many staged restores and imports were applied or abandoned since the start.
+    pub fn ended_restores(&self) -> u64 {
+        self.shared.ended_restores.load(Ordering::Relaxed)
     }
 
     /// Returns once the entry at `index` has been published here.
@@ -260,7 +266,11 @@ impl Writer {
     }
 
     fn apply_published(&mut self, entry: Published) {
+        let was_staging = self.state.staging().is_some();
         self.touched.extend(self.state.apply_changes(&entry.changes));
+        if was_staging && self.state.staging().is_none() {
+            self.shared.ended_restores.fetch_add(1, Ordering::Relaxed);
+        }
         if entry.changes.is_checkpoint() {
             self.checkpoint();
         }

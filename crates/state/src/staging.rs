@@ -90,6 +90,11 @@ impl Staging {
 }
 
 impl State {
+    /// Returns this state without what is staged. No further entry may be applied to it.
+    pub fn without_staging(&self) -> State {
+        State { staging: None, ..self.clone() }
+    }
+
     pub(crate) fn staged_under(&self, id: u128) -> Option<&Staging> {
         self.staging.as_ref().filter(|staging| staging.id == id)
     }

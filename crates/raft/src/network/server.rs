@@ -223,6 +223,12 @@ impl RaftService {
         if received < snapshot_id.total {
             return Ok(Response::Chunk(ChunkReply::More(received)));
         }
+        // The entries that would end a staged restore are gone, and its rows leave no room for the snapshot.
+        if self.replica.snapshot().staging().is_some() {
+            let stalled =
+                self.core.with_state_machine(|machine| Box::pin(async { machine.stall() }));
+            stalled.await.map_err(stopped)?;
+        }
         // Read before openraft sees it, as openraft stops for good if that fails.
         let store = self.store.clone();
         let decoder = self.memory.decoder(&self.replica.snapshot());

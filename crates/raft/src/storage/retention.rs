@@ -20,6 +20,8 @@ pub struct Retention {
     /// The memory of the state at its largest since the last snapshot, and now.
     pub peak_state: u64,
     pub state: u64,
+    /// A staged restore has ended since the last snapshot.
+    pub has_ended_restore: bool,
     /// The largest state that fits on the disk now, if that is known.
     pub capacity: Option<u64>,
 }
@@ -39,10 +41,11 @@ impl Retention {
     }
 
     /// A deletion or a compaction frees the disk only with the next snapshot. Until then, a start and
-    /// a new server also need the memory of the old state.
+    /// a new server also need the memory of the old state. A restore counts however little it has
+    /// staged, because a small server stalls at the memory that it announces.
     pub fn has_shrunk(self) -> bool {
         let freed = self.peak_state.saturating_sub(self.state);
-        freed > (self.peak_state / 4).max(self.sizes.segment_bytes as u64)
+        freed > (self.peak_state / 4).max(self.sizes.segment_bytes as u64) || self.has_ended_restore
     }
 
     /// Returns the size of the entries before a snapshot that stay for lagging followers.

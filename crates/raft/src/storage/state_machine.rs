@@ -146,10 +146,13 @@ impl StateMachine {
         (!self.memory.is_stalled()).then(|| (meta, self.writer.state().clone()))
     }
 
-    fn stall(&mut self) {
+    /// Stops applying until a snapshot is installed, and frees what only further entries would need.
+    pub fn stall(&mut self) {
         self.memory.stall();
         if self.is_replaying {
             self.writer.install(State::new(SnapshotScope::Server));
+        } else if self.writer.state().staging().is_some() {
+            self.writer.install(self.writer.state().without_staging());
         }
     }
 

@@ -1,6 +1,7 @@
 //! A server whose memory is too small for the data stays behind, and returns once the data fits.
 
-use remora_state::{Command, KvCommand};
+use remora_model::NodeId;
+use remora_state::{Command, KeyBatch, KvCommand, MajorityCapacity, Resource};
 
 use super::world::Cluster;
 
@@ -78,4 +79,56 @@ fn a_server_that_stalls_at_its_start_serves_no_older_state() {
         let (cluster, _) = stalled(case);
         assert!(!cluster.status(SMALL).synced, "{case}");
     }
+}
+
+#[test]
+fn a_server_that_has_missed_the_end_of_a_restore_frees_it_for_the_snapshot() {
+    let mut cluster = Cluster::with_fixed_leader(3);
+    restart(&mut cluster, SMALL, LIMIT);
+    let leader = cluster.raft(cluster.leader());
+    let bytes = vec![7; LIMIT / 2].into();
+    cluster.block_on(leader.propose(Command::Stage { id: 1, offset: 0, bytes })).unwrap();
+    cluster.write("staged");
+    cluster.all_have(&["staged".to_owned()]);
+    cluster.cut(SMALL);
+    cluster.block_on(leader.propose(Command::Unstage(1))).unwrap();
+    let keys: Vec<String> = (0..LIMIT / 2 / VALUE).map(|number| format!("k/{number}")).collect();
+    keys.iter().for_each(|key| cluster.write_value(key, VALUE));
+    cluster.snapshot(cluster.leader());
+    cluster.wait("the log is purged", || cluster.first_entry(cluster.leader()) > keys.len() as u64);
+    cluster.heal();
+    cluster.all_have(&keys);
+    cluster.write("later");
+    cluster.all_have(&["later".to_owned()]);
+    assert!(!cluster.raft(SMALL).lacks_memory());
+}
+
+#[test]
+fn a_server_that_a_restore_has_stalled_continues_once_that_is_abandoned() {
+    let mut cluster = Cluster::with_fixed_leader(3);
+    let leader = cluster.raft(cluster.leader());
+    let propose = |cluster: &Cluster, command| cluster.block_on(leader.propose(command)).unwrap();
+    let size = 1 << 30;
+    let capacity = MajorityCapacity {
+        quota: size,
+        memory_quota: size,
+        ceiling: size,
+        server: NodeId(1),
+        resource: Resource::Memory,
+        total: size,
+        available: size,
+        restore: size,
+    };
+    propose(&cluster, Command::MajorityCapacity(capacity));
+    restart(&mut cluster, SMALL, LIMIT);
+    // It announces much memory, and stages so little that no snapshot would be due.
+    propose(&cluster, Command::Stage { id: 1, offset: 0, bytes: vec![7].into() });
+    let batch = KeyBatch { id: 1, offset: 0, rows: Vec::new(), pending: size / 2 };
+    propose(&cluster, Command::StageKeys(Box::new(batch)));
+    cluster.write("meanwhile");
+    cluster.wait("it stalls", || cluster.raft(SMALL).lacks_memory());
+    propose(&cluster, Command::Unstage(1));
+    cluster.write("later");
+    cluster.all_have(&["later".to_owned()]);
+    assert!(!cluster.raft(SMALL).lacks_memory());
 }

@@ -241,8 +241,6 @@ impl Decoder {
     /// has the same row in both, they share one copy of that row.
     pub fn sharing_rows_with(mut self, old: &State) -> Decoder {
         self.tables.old_keys = old.keys.clone();
-        self.tables.old_staged_keys =
-            old.staging.as_ref().map(|staging| staging.keys.clone()).unwrap_or_default();
         self
     }
 

@@ -269,8 +269,6 @@ pub struct Tables {
     pub is_charged: bool,
     /// The keys of the state that this one will replace. Equal rows are shared with it.
     pub old_keys: Keys,
-    /// The same for its staged keys, which a server that has missed the end of a restore still holds.
-    pub old_staged_keys: Keys,
     /// Keys without this prefix are only counted, in `skipped_keys`.
     pub key_prefix: Key,
     pub skipped_keys: u64,
@@ -342,9 +340,7 @@ impl Tables {
                     self.skipped_keys += 1;
                     return;
                 }
-                let tables = [&self.old_keys, &self.old_staged_keys];
-                let shared =
-                    tables.into_iter().filter_map(|old| old.get(&key)).find(|old| **old == row);
+                let shared = self.old_keys.get(&key).filter(|old| **old == row);
                 self.shared_bytes += shared.map_or(0, |old| old.value.len() as u64);
                 state.put_key(&key, Some(shared.unwrap_or(&row)));
             }),
