@@ -71,6 +71,31 @@ fn keys_that_exceed_the_quota_are_refused_before_the_first_change() {
 }
 
 #[test]
+fn keys_that_fit_the_quota_are_restored_into_a_full_store() {
+    let server = Agent::start(AgentSpec::server("server").with("limits: { quota: 1MiB }"));
+    let put = |key: &str, len: usize| {
+        server.client().put(&format!("/v1/kv/{key}"), "x".repeat(len)).unwrap().status == 200
+    };
+    let length = |key: &str| value(&server, key).map(|value| value.len());
+    assert!(put("a", 300_000) && put("z", 1) && put("web/color", 10_000));
+    let count = (0..).take_while(|number| put(&format!("other/{number}"), 20_000)).count();
+    assert!(count > 0);
+    run_ok(&server, "remora snapshot save b.snap");
+
+    // The alarm of the quota outlasts a small deletion.
+    run_ok(&server, "remora kv del web/color");
+    assert!(!put("web/color", 10_000));
+    run_ok(&server, "remora snapshot restore b.snap --prefix web/ --dry-run");
+    run_ok(&server, "remora snapshot restore b.snap --prefix web/");
+    assert_eq!(length("web/color"), Some(10_000));
+
+    // The key that grows again sorts before the one that makes room for it.
+    assert!(put("a", 1) && put("z", 300_000));
+    run_ok(&server, "remora snapshot restore b.snap --keys-only");
+    assert_eq!([length("a"), length("z")], [Some(300_000), Some(1)]);
+}
+
+#[test]
 fn a_restore_names_revived_credentials_and_the_apps_that_it_harms() {
     const OLD: &str = "00000000-0000-4000-8000-00000000000a";
     const NEW: &str = "00000000-0000-4000-8000-00000000000b";

@@ -501,6 +501,11 @@ impl State {
         self.alarms.keys().copied()
     }
 
+    /// Returns the alarm that the quota has raised. That of an operator does not count.
+    pub fn quota_alarm(&self) -> Option<Alarm> {
+        self.alarms.iter().find(|(_, by)| **by == RaisedBy::Quota).map(|(alarm, _)| *alarm)
+    }
+
     /// Returns true if an alarm of this kind is raised.
     pub fn has_alarm(&self, kind: AlarmKind) -> bool {
         // Every write asks, and imbl's iterators are costly even for an empty map.

@@ -53,9 +53,20 @@ pub async fn restore(
             let skipped = (differing - changes.len()) as u64;
             let transactions = plan(changes);
             rehearse(&transition.before, &transactions)?;
-            Ok((permit, skipped, transactions))
+            Ok((permit, skipped, dismissal(&transition.before, &transactions), transactions))
         });
-    let (_permit, skipped, transactions) = plan.await?;
+    let (_permit, skipped, dismissal, transactions) = plan.await?;
+    if let Some(command) = dismissal {
+        let outcome = parts.cluster.propose_for(&requester, command).await;
+        let failure = match outcome {
+            Ok(Outcome::Refused(refusal)) => Some(refusal.to_string()),
+            outcome => outcome.err().map(|error| error.to_string()),
+        };
+        if let Some(why) = failure {
+            let text = format!("nothing was restored, because the quota's alarm remains: {why}");
+            return Err(ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, text));
+        }
+    }
     let mut result = RestoredKeys { skipped, ..RestoredKeys::default() };
     for ops in transactions {
         commit(&parts.cluster, &requester, ops, &mut result).await.map_err(|why| {
@@ -70,13 +81,21 @@ pub async fn restore(
     Ok(json(&result))
 }
 
+/// Returns the command that clears the quota's alarm. It would last until a tenth of the quota is free,
+/// so undoing a small deletion in a full store would need a larger one.
+fn dismissal(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Option<Command> {
+    let alarm = state.quota_alarm().filter(|_| !transactions.is_empty())?;
+    Some(Command::Alarm { alarm, on: false })
+}
+
 /// Applies the transactions to a copy of the state. Fails if the quota would stop them halfway, and then
 /// refuse the writes of every other client.
 pub(super) fn rehearse(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Result<()> {
     let mut state = state.clone();
-    for ops in transactions {
+    let writes = transactions.iter().cloned().map(Command::ConsulTxn);
+    for command in dismissal(&state, transactions).into_iter().chain(writes) {
         let at = Applied { index: state.applied().index + 1, ..state.applied() };
-        let proposal = Proposal { stamp: state.stamp(), command: Command::ConsulTxn(ops.clone()) };
+        let proposal = Proposal { stamp: state.stamp(), command };
         let (outcome, changes) = state.apply(at, &proposal);
         let refusal = match outcome {
             Outcome::Refused(refusal) => Some(refusal),
@@ -89,7 +108,7 @@ pub(super) fn rehearse(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Resu
         if let Some(refusal) = refusal {
             return Err(ApiError::Request(format!(
                 "nothing was restored: the keys do not fit into the quota of {} ({refusal}). Restore a \
-                 longer prefix, delete other keys, or raise the quota",
+                 longer prefix or everything, delete other data, or raise the quota",
                 human_bytes(state.quota().limit)
             )));
         }
@@ -98,13 +117,16 @@ pub(super) fn rehearse(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Resu
     Ok(())
 }
 
-/// Returns transactions that make the changes. Deletions come first, because they may free the quota.
+/// Returns transactions that make the changes. Those that free the quota come first.
 pub(super) fn plan(changes: KeyChanges) -> Vec<Vec<ConsulTxnOp>> {
-    let (deletions, writes): (Vec<_>, Vec<_>) =
-        changes.into_iter().partition(|it| it.1.after.is_none());
+    let (shrinking, growing): (Vec<_>, Vec<_>) = changes.into_iter().partition(|(_, change)| {
+        let [before, after] =
+            [&change.before, &change.after].map(|row| row.as_ref().map(|row| row.value.len()));
+        after < before
+    });
     let mut transactions: Vec<Vec<ConsulTxnOp>> = Vec::new();
     let mut bytes = 0;
-    for (key, KeyChange { before, after }) in deletions.into_iter().chain(writes) {
+    for (key, KeyChange { before, after }) in shrinking.into_iter().chain(growing) {
         let size = key.len() + after.as_ref().map_or(0, |row| row.value.len());
         // The condition keeps a concurrent write, above all the acquisition of a lock.
         let seen = before.map_or(0, |row| row.modified);

@@ -126,12 +126,11 @@ pub(super) fn raise_alarm(change_set: &mut ChangeSet<'_>, rejection: &CommandRej
 /// the quota raised once there is space.
 pub(super) fn compact_and_clear_alarm(change_set: &mut ChangeSet<'_>) {
     let state = change_set.base();
-    let raised = state.alarms.iter().find(|(_, by)| **by == RaisedBy::Quota);
     let quota = settings(change_set).max_quota();
-    if let Some((alarm, _)) = raised
+    if let Some(alarm) = state.quota_alarm()
         && ends_with_headroom(change_set)
     {
-        change_set.push(Change::Alarm(*alarm, None));
+        change_set.push(Change::Alarm(alarm, None));
     }
     if state.size() + added(change_set) > quota
         && change_set.rows().iter().any(|row| matches!(row, Change::Key(..)))
