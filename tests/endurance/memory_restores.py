@@ -129,6 +129,39 @@ def check_restore_beside_full_server(cluster):
     require(count_rows(busy)[0] == expected, "keys are missing after the restore")
 
 
+def check_restore_at_full_relay(cluster):
+    """A relay and its edge have clients, and nearly fill their room with keys that the restore replaces."""
+    server = cluster.start_server(AMPLE)
+    relay = cluster.limit(cluster.add_edge("relay", role="relay"), SERVER).start().wait_ready()
+    edge = cluster.limit(cluster.add_edge("edge", sources=[relay]), SERVER).start().wait_ready()
+    backup = str(cluster.directory / "backup")
+    filler = Filler(server, keys(1, 128 * KIB))
+    for is_saved in (True, False):
+        delete_and_compact(server)
+        while server.status()["size"] < 92 * MIB:
+            filler.grow_unrefused(MIB)
+        server.must("PUT", "/v1/kv/marker", str(is_saved))
+        require(not is_saved or server.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
+
+    def wait_for_marker(text):
+        for agent in (relay, edge):
+            read = partial(agent.call, "GET", "/v1/kv/marker?raw&stale")
+            wait_until(f"{agent.name} reads {text}", lambda read=read: read().text == text)
+
+    wait_for_marker("False")
+    with contextlib.ExitStack() as clients:
+        for number in range(WATCHERS // 3):
+            for agent in (relay, edge):
+                watch = clients.enter_context(contextlib.closing(agent.connect()))
+                requests = ({"create_request": {"key": encode(f"{number}/{it}")}} for it in range(20))
+                watch.request("POST", "/v3/watch", "".join(map(json.dumps, requests)))
+                watch.getresponse()
+        require(try_restore(server, backup), "the restore was refused")
+        wait_for_marker("True")
+    del cluster.remarks[:]
+    cluster.remarks += [f"{it.name} dropped its keys" for it in (relay, edge) if "drops those first" in it.log()]
+
+
 def put_repeated(value, number):
     pairs = ({"key": encode(f"k/{number}/{row}"), "value": value} for row in range(ROWS))
     return etcd("kv/txn", success=[{"request_put": pair} for pair in pairs])

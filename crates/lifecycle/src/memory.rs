@@ -254,7 +254,7 @@ impl MemoryBudget {
         shares::EDGE_STATE.of(self.limit()) as u64
     }
 
-    /// Returns the size of the largest state that a server encodes whole for an edge or relay.
+    /// Returns the size of the largest state that a source encodes whole for an edge or relay.
     pub fn shared_snapshot(&self) -> u64 {
         shares::SHARED_SNAPSHOT.of(self.limit()) as u64
     }

@@ -269,7 +269,12 @@ impl ReplicationReceiver {
         }
         match &error {
             // The source works on, and gets the requests while its next stream is opened.
-            SourceError::Stream(error @ (StreamError::RightsChanged | StreamError::Outgrown)) => {
+            SourceError::Stream(
+                error @ (StreamError::RightsChanged
+                | StreamError::Outgrown
+                | StreamError::NoRoomForBoth
+                | StreamError::KeysDropped),
+            ) => {
                 return tracing::info!("{error}");
             }
             SourceError::Stream(StreamError::Outdated { current, .. }) => {

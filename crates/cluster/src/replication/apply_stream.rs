@@ -22,6 +22,7 @@
 //! * `Changes` are applied in the order of the log. An entry that is already applied is skipped,
 //!   and a gap is an error.
 //! * A snapshot replaces the state only when it is complete. Until then, readers see the old state.
+//!   If the memory does not suffice for the keys of both, a view comes in between.
 //! * Nothing of a higher feature level than this agent supports is applied.
 //! * After an error that casts doubt on the state or on its size, every request asks for a snapshot
 //!   until one is installed.
@@ -72,6 +73,13 @@ pub enum StreamError {
     /// [`Extent`]).
     #[error("the data has outgrown this agent's memory")]
     Outgrown,
+    /// The next stream replaces the state by a view, and ends with [`StreamError::KeysDropped`].
+    #[error(
+        "a snapshot does not fit into this agent's memory beside its keys: it drops those first"
+    )]
+    NoRoomForBoth,
+    #[error("this agent has dropped its keys, and asks for the current ones")]
+    KeysDropped,
     #[error("the source jumped from entry {from} to {to}")]
     Gap { from: u64, to: u64 },
     #[error("the source is at entry {0}, behind this agent")]
@@ -132,6 +140,8 @@ pub struct RequestOptions {
     /// True until an edge has its first state with all that it is to hold.
     is_starting: bool,
     is_bypass: bool,
+    /// True if the next snapshot must be one without keys, which frees the current ones.
+    must_drop_keys: bool,
 }
 
 impl RequestOptions {
@@ -147,6 +157,7 @@ impl RequestOptions {
             anew: false,
             is_starting,
             is_bypass: false,
+            must_drop_keys: false,
         }
     }
 
@@ -158,6 +169,7 @@ impl RequestOptions {
     /// Returns the request for a stream that continues from `state`.
     pub fn request_after(&self, state: &State) -> ReplicationRequest {
         let history = self.history(state);
+        let max = if self.must_drop_keys { Extent::Catalog } else { self.max_extent };
         ReplicationRequest {
             cluster: history.map_or(0, |history| history.cluster),
             lineage: state.identity().lineage,
@@ -167,7 +179,7 @@ impl RequestOptions {
             relay: self.relay,
             history: history.map_or(state.identity().history_mark(), |history| history.mark),
             max_state: Some(self.max_state),
-            extents: Some(Extents { max: self.max_extent, held: state.extent() }),
+            extents: Some(Extents { max, held: state.extent() }),
             is_starting: self.is_starting,
             is_bypass: self.is_bypass,
         }
@@ -337,7 +349,8 @@ impl StreamApplier {
                 | StreamError::Garbled(_)
                 | StreamError::ChecksumMismatch
                 | StreamError::TooLarge
-                | StreamError::Outgrown)
+                | StreamError::Outgrown
+                | StreamError::NoRoomForBoth)
         );
         result
     }
@@ -393,6 +406,7 @@ impl StreamApplier {
         // without its sessions against `max_state`.
         let max = self.options.max_state + view.map_or(0, |_| limits::HELD_KEYS);
         let decoder = Decoder::new(SnapshotScope::Shared).with_memory_limit(max);
+        let decoder = decoder.sharing_rows_with(self.state());
         self.arriving = Some(PartialSnapshot { decoder, missing_bytes: length, view });
         Ok(())
     }
@@ -403,6 +417,12 @@ impl StreamApplier {
         let missing_bytes = missing_bytes
             .checked_sub(chunk.len() as u64)
             .ok_or(BadFrame("more snapshot than announced"))?;
+        let old = self.state();
+        let holds_keys_twice = view.is_none() && old.holds_all_keys() && old.key_count() > 0;
+        if holds_keys_twice && !memory::budget().has_room_for(chunk.len()) {
+            self.options.must_drop_keys = true;
+            return Err(StreamError::NoRoomForBoth);
+        }
         decoder.push(chunk)?;
         if missing_bytes > 0 {
             self.arriving = Some(PartialSnapshot { decoder, missing_bytes, view });
@@ -467,6 +487,9 @@ impl StreamApplier {
         }
         self.comparison.begin();
         self.options.anew = false;
+        if std::mem::take(&mut self.options.must_drop_keys) {
+            return Err(StreamError::KeysDropped);
+        }
         Ok(())
     }
 

@@ -38,11 +38,9 @@ pub(super) fn gets_all(
     can_resume: bool,
 ) -> bool {
     let size = state.usage().shared();
-    // A server may hold more keys than it has the memory to encode.
-    let max_state = request.max_state.map(|max| match state.history() {
-        Some(_) if !can_resume => max.min(memory::budget().shared_snapshot()),
-        _ => max,
-    });
+    // A source may hold more keys than it has the memory to encode.
+    let encodable = if can_resume { u64::MAX } else { memory::budget().shared_snapshot() };
+    let max_state = request.max_state.map(|max| max.min(encodable));
     state.view().is_none()
         && state.may_hold_all(receiver)
         && fits(&ReplicationRequest { max_state, ..*request }, Extent::All, size)

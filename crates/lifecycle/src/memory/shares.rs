@@ -6,7 +6,7 @@
 //! | `QUOTA` | 409 MiB | a restore or a lagging server holds the data twice, and needs a fifth for the rest |
 //! | `SERVER_STATE` | 256 MiB | history fills the state up to this. It gets less than the quota, because a cluster has it all the time |
 //! | `EDGE_STATE` | 384 MiB | an edge holds its data twice while a snapshot arrives, and serves apps meanwhile |
-//! | `SHARED_SNAPSHOT` | 204 MiB | for new edges, a server holds its keys once more encoded, and their later changes. With more, edges get the keys in use |
+//! | `SHARED_SNAPSHOT` | 204 MiB | for new edges, a server or relay holds its keys once more encoded, and their later changes. With more, edges get the keys in use |
 //! | `CEILING` | 682 MiB | where writes stop under a quota that is too large, so that servers can still serve and delete |
 //! | `SAFE_STATE` | 512 MiB | more than the automatic quota allows, and half of the memory: up to this, a second copy still fits. Clients get what the state leaves of it, and beyond it the values are copied together |
 //! | `SNAPSHOT_RESERVE` | 128 MiB | a server that stays behind at high pressure has this much left to catch up |
