@@ -115,6 +115,7 @@ fn restore_options(uri: &Uri) -> RestoreOptions {
 fn status_of(error: &RestoreError) -> StatusCode {
     match error {
         RestoreError::Backup(BackupError::NoRoomToRead) => StatusCode::INSUFFICIENT_STORAGE,
+        RestoreError::Backup(BackupError::Unanswered(_)) => StatusCode::SERVICE_UNAVAILABLE,
         RestoreError::Backup(_) | RestoreError::Refused(_) => StatusCode::BAD_REQUEST,
         RestoreError::Staging(_) => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,

@@ -53,6 +53,7 @@ impl From<BackupError> for ImportError {
             | BackupError::NoRoom
             | BackupError::NoRoomToRead
             | BackupError::NoDisk
+            | BackupError::Unanswered(_)
             | BackupError::InProgress => ImportRejected::Invalid(error.to_string()).into(),
             error => ImportError::Encoding(error),
         }

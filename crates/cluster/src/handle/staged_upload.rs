@@ -17,7 +17,7 @@ use super::Cluster;
 use super::uploaded_backup::{UploadedBackup, run_aside};
 use crate::membership::login::AuthenticatedCaller;
 use crate::peer::error::ProposeError;
-use crate::peer::messages::health::Room;
+use crate::server::restore_room;
 
 /// Maximum time for a server to apply the largest backup.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -57,8 +57,10 @@ impl<'a> StagedUpload<'a> {
         for batch in batches {
             self.propose(Command::StageKeys(Box::new(batch))).await?;
         }
-        // Clients may have taken memory meanwhile. Each server knows what the command will take.
-        self.cluster.check_room(Room::default(), Room::default()).await.map_err(refusal)
+        match self.cluster.backend_slot.server() {
+            Some(server) => restore_room::check_again(&server).await.map_err(refusal),
+            None => Ok(()),
+        }
     }
 
     pub async fn stage_file(&mut self, file: Bytes) -> Result<(), StagingError> {
@@ -84,6 +86,17 @@ impl<'a> StagedUpload<'a> {
         // No other upload can have staged anything under this id.
         if self.has_proposed {
             self.cluster.unstage(self.id).await;
+        }
+    }
+}
+
+impl Drop for StagedUpload<'_> {
+    /// The request of a client that disconnects is dropped wherever it waits.
+    fn drop(&mut self) {
+        let id = self.id;
+        if self.cluster.snapshot().staging().is_some_and(|staging| staging.id == id) {
+            let cluster = self.cluster.clone();
+            tokio::spawn(async move { cluster.unstage(id).await });
         }
     }
 }

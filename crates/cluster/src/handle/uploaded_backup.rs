@@ -21,8 +21,8 @@ use super::etcd_trailer::TrailerStripper;
 use crate::peer::messages::health::Room;
 use crate::server::restore_room;
 
-/// After this, an upload goes on beside the one before it, whose client may have stalled.
-const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an upload waits for the one before it. A stalled one ends after `limits::HTTP_BODY_TIMEOUT`.
+const TURN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The bytes of a backup that are decoded at once.
 const BATCH: usize = 256 * 1024;
 /// Repeated values compress so well that even this can unpack to 8 MiB.
@@ -45,7 +45,7 @@ pub struct UploadedBackup {
     /// Zero for [`BackupPart::Keys`].
     pub(super) cost: RestoreCost,
     /// Uploads take turns, because two that fit one at a time could both run out of memory.
-    pub turn: Option<OwnedMutexGuard<()>>,
+    pub turn: OwnedMutexGuard<()>,
 }
 
 /// A backup whose pieces are arriving. It is boxed, because each future on its way would have a copy of
@@ -67,18 +67,20 @@ impl Cluster {
         part: BackupPart,
         pieces: impl Stream<Item = Result<Bytes, E>>,
     ) -> Result<Result<UploadedBackup, BackupError>, E> {
-        let turn = timeout(TURN_TIMEOUT, self.upload_turn.clone().lock_owned()).await.ok();
-        let mut intake = Intake::new(&self.snapshot(), &part);
         let mut pieces = pin!(pieces);
+        let Ok(turn) = timeout(TURN_TIMEOUT, self.upload_turn.clone().lock_owned()).await else {
+            drain(pieces).await;
+            return Ok(Err(BackupError::InProgress));
+        };
+        let mut intake = Intake::new(&self.snapshot(), &part);
         while let Some(piece) = pieces.next().await {
             intake = match intake.push(&piece?).await {
                 Ok(intake) => intake,
                 Err(error) => {
                     drop(turn);
-                    // A client that is still sending would lose the response. What is no backup may
-                    // not end.
+                    // What is no backup may not end.
                     if error != BackupError::Magic {
-                        while pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
+                        drain(pieces).await;
                     }
                     return Ok(Err(self.explain(error, &part)));
                 }
@@ -101,17 +103,11 @@ impl Cluster {
         let margin = memory::budget().restore_margin() as u64;
         // This server holds the data already, and frees it as it is staged.
         let own = Room { memory: cost.file + cost.changes + margin, disk: cost.log };
-        self.check_room(own, Room { memory: own.memory + cost.data, ..own }).await?;
-        Ok(cost)
-    }
-
-    /// Fails unless this server has the room `own`, and the others have `others`, beyond what a staged
-    /// backup has announced.
-    pub(super) async fn check_room(&self, own: Room, others: Room) -> Result<(), BackupError> {
-        match self.backend_slot.server() {
-            Some(server) => restore_room::check(&server, own, others).await,
-            None => Ok(()),
+        let others = Room { memory: own.memory + cost.data, ..own };
+        if let Some(server) = self.backend_slot.server() {
+            restore_room::check(&server, own, others).await?;
         }
+        Ok(cost)
     }
 
     /// Replaces a lack of memory by the error whose advice helps.
@@ -189,6 +185,11 @@ impl Intake {
     fn steps(&self) -> u64 {
         self.reader.footprint() / SAMPLE_STEP
     }
+}
+
+/// Discards the rest of a refused upload. A client that is still sending would lose the response.
+async fn drain<E>(mut pieces: impl Stream<Item = Result<Bytes, E>> + Unpin) {
+    while pieces.next().await.is_some_and(|piece| piece.is_ok()) {}
 }
 
 /// Runs work whose time grows with the backup.

@@ -1,21 +1,21 @@
 //! Decides whether the servers have room for a restore or an import, beside their data and clients.
 //!
-//! A server that runs out of memory is killed, so each one must have enough. One that runs out of disk
+//! A server that runs out of memory is killed, so each one that runs must say that it has enough. One that runs out of disk
 //! only falls behind, so a majority suffices.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 
 use remora_lifecycle::memory;
-use remora_model::{Feature, NodeId};
+use remora_model::{Feature, Member, NodeId};
 use remora_state::BackupError;
 
 use super::Server;
 use crate::peer::calls;
 use crate::peer::messages::health::{Room, Shortage};
 
-/// A server that does not answer is probably down, and applies the restore before it has clients again.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers the server that has the upload.
@@ -40,21 +40,53 @@ fn lacks_disk(server: &Server, room: Room) -> bool {
 
 /// Fails unless this server has the room `own`, and the others have `others`.
 pub async fn check(server: &Server, own: Room, others: Room) -> Result<(), BackupError> {
+    let (answers, silent) = ask_others(server, others).await;
+    // The busiest server is the likeliest not to answer. One that is down has no clients when it returns.
+    let is_up = |member: &&Arc<Member>| {
+        let state = server.replica.snapshot();
+        state.is_alive(member) && !state.has_left(member)
+    };
+    if let Some(member) = silent.iter().find(is_up) {
+        return Err(BackupError::Unanswered(member.name.to_string()));
+    }
+    decide(own_shortage(server, own).await, &answers, &server.cluster_status().voters)
+}
+
+/// Fails if clients have taken the memory that the staged backup has announced. A server that has
+/// passed [`check`] and then crashed does not stop the restore.
+pub async fn check_again(server: &Server) -> Result<(), BackupError> {
+    let (answers, _) = ask_others(server, Room::default()).await;
+    decide(own_shortage(server, Room::default()).await, &answers, &server.cluster_status().voters)
+}
+
+async fn own_shortage(server: &Server, room: Room) -> (NodeId, Shortage) {
+    let lacks_memory = lacks_memory(room).await;
+    (server.id(), Shortage { lacks_memory, lacks_disk: lacks_disk(server, room) })
+}
+
+/// Returns the answers of the other servers, and those that have given none.
+async fn ask_others(server: &Server, room: Room) -> (Vec<(NodeId, Shortage)>, Vec<Arc<Member>>) {
+    let (mut answers, mut silent) = (Vec::new(), Vec::new());
     let state = server.replica.snapshot();
-    let ids = state.servers().map(|member| member.id).filter(|id| *id != server.id());
     // Servers of the last release cannot be asked, and are taken to be like this one.
-    let can_ask = state.supports(Feature::StagedKeys);
-    let ids: Vec<NodeId> = ids.filter(|_| can_ask).collect();
+    if !state.supports(Feature::StagedKeys) {
+        return (answers, silent);
+    }
+    let others: Vec<_> = state.servers().filter(|it| it.id != server.id()).cloned().collect();
     drop(state);
-    let call = calls::check_room(others);
+    let call = calls::check_room(room);
     let ask = async |id: NodeId| {
         let addr = server.peer_addresses.addr(id)?;
-        Some((id, call.send(&server.pool, addr, TIMEOUT).await.ok()?))
+        call.send(&server.pool, addr, TIMEOUT).await.ok()
     };
-    let answers: Vec<_> = join_all(ids.into_iter().map(ask)).await.into_iter().flatten().collect();
-    let own =
-        Shortage { lacks_memory: lacks_memory(own).await, lacks_disk: lacks_disk(server, own) };
-    decide((server.id(), own), &answers, &server.cluster_status().voters)
+    let results = join_all(others.iter().map(|member| member.id).map(ask)).await;
+    for (member, result) in others.into_iter().zip(results) {
+        match result {
+            Some(shortage) => answers.push((member.id, shortage)),
+            None => silent.push(member),
+        }
+    }
+    (answers, silent)
 }
 
 /// `others` has the servers that have answered.

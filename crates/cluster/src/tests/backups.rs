@@ -10,6 +10,8 @@ use remora_model::NodeName;
 use remora_state::{BackupError, CommandRejected, Outcome, Topic};
 
 use super::authenticator::with_root;
+use super::edges::register_node;
+use super::extents::put_large_keys;
 use super::world::{Agent, World, until};
 use crate::{
     AuthenticatedCaller, Cluster, Consistency, Credential, ForceRecovery, RestoreError,
@@ -95,6 +97,61 @@ async fn a_backup_is_restored_over_servers_and_edges() {
     for server in servers {
         server.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_does_not_answer_stops_a_restore_until_it_has_failed() {
+    const TTL: Duration = Duration::from_secs(20);
+    let (world, network) = World::with_test_network();
+    let servers = world.servers(3).await;
+    let followers: Vec<_> = servers.iter().filter(|server| !server.leads()).collect();
+    let (receiver, silent) = (followers[0], followers[1]);
+    register_node(silent, TTL).await;
+    receiver.cluster.read(Consistency::Linearizable).await.unwrap();
+    let bytes = backup(receiver);
+    network.cut_both_ways(receiver.name(), silent.name());
+    let refusal = BackupError::Unanswered(silent.name().to_owned());
+    assert_eq!(restore(receiver, &bytes, bytes.len()).await, Err(refusal.into()));
+    tokio::time::sleep(2 * TTL).await;
+    restore(receiver, &bytes, bytes.len()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_waits_for_the_one_before_it_and_never_runs_beside_it() {
+    let cluster = Cluster::solo(NodeName::new("n1").unwrap());
+    let mut bytes = Vec::new();
+    cluster.snapshot().back_up(&mut bytes).unwrap();
+    let nobody = AuthenticatedCaller::nobody();
+    for (seconds, expected) in [(10, Ok(())), (50, Err(BackupError::InProgress.into()))] {
+        let slow = stream::once(async {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            Ok::<_, !>(Bytes::from(bytes.clone()))
+        });
+        let (first, second) = tokio::join!(
+            biased;
+            cluster.restore(&nobody, RestoreOptions::default(), slow),
+            restore_for(&nobody, &cluster, &bytes, bytes.len())
+        );
+        assert!(matches!(first, Ok(Ok(_))), "{first:?}");
+        assert_eq!(second.map(drop), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_whose_client_leaves_does_not_block_the_next() {
+    let (world, network) = World::with_test_network();
+    let servers = world.servers(3).await;
+    let leader = servers.iter().find(|server| server.leads()).unwrap();
+    put_large_keys(leader, 24).await;
+    let (bytes, lineage) = (backup(leader), leader.cluster.snapshot().identity().lineage);
+    servers.iter().for_each(|server| network.throttle(leader.name(), server.name(), 10 << 20));
+    let is_staged = || leader.cluster.snapshot().staging().is_some();
+    tokio::select! {
+        result = restore(leader, &bytes, bytes.len()) => panic!("{result:?}"),
+        () = until("it is being staged", is_staged) => {}
+    }
+    until("its pieces are deleted", || !is_staged()).await;
+    assert_eq!(leader.cluster.snapshot().identity().lineage, lineage);
 }
 
 #[tokio::test(start_paused = true)]

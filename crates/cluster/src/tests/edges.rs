@@ -15,6 +15,28 @@ use remora_state::{
 use super::world::{Agent, World, until};
 use crate::{Cluster, Config, ConfiguredRole, Consistency, KeepAlive, ReadError, TtlStatus};
 
+/// Registers an agent's own node, which fails after `ttl` without a heartbeat.
+pub(super) async fn register_node(agent: &Agent, ttl: Duration) {
+    let def = NodeDef {
+        name: agent.name().into(),
+        agent: Some(agent.cluster.cluster_status().id),
+        uuid: Box::default(),
+        address: "127.0.0.1".into(),
+        tagged_addresses: Default::default(),
+        meta: Default::default(),
+        presence_ttl: ttl,
+    };
+    let check = CatalogOp::PutCheck {
+        node: agent.cluster.name().folded(),
+        def: presence_check(),
+        status: Health::Passing,
+        output: PRESENT.to_owned(),
+        source: Source::System,
+    };
+    let ops = vec![CatalogOp::PutNode(def), check];
+    assert_eq!(agent.cluster.propose(Command::Catalog(ops)).await, Ok(Outcome::Done));
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_agent_that_is_about_to_sync_is_waited_for() {
     let world = World::new();
@@ -96,26 +118,8 @@ async fn a_silent_agent_is_marked_failed_after_its_ttl() {
         Ok(TtlStatus::Gone),
         "no node yet"
     );
-    let id = edge.cluster.cluster_status().id;
-    let def = NodeDef {
-        name: "e1".into(),
-        agent: Some(id),
-        uuid: Box::default(),
-        address: "127.0.0.1".into(),
-        tagged_addresses: Default::default(),
-        meta: Default::default(),
-        presence_ttl: ttl,
-    };
     let node = edge.cluster.name().folded();
-    let check = CatalogOp::PutCheck {
-        node: node.clone(),
-        def: presence_check(),
-        status: Health::Passing,
-        output: PRESENT.to_owned(),
-        source: Source::System,
-    };
-    let ops = vec![CatalogOp::PutNode(def), check];
-    assert_eq!(edge.cluster.propose(Command::Catalog(ops)).await, Ok(Outcome::Done));
+    register_node(&edge, ttl).await;
     let mut beaten = Instant::now();
     for _ in 0..6 {
         // Taken first, as the TTL starts before the response arrives.

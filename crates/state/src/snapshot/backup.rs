@@ -86,13 +86,14 @@ pub enum BackupError {
     OverCapacity(u64),
     #[error(
         "the restore needs more memory than the servers have beside their data and clients. \
-         Restore only the keys, with --keys-only or --prefix; or first delete the data and compact \
-         its history; or give the servers more memory"
+         Try again if another restore or dry run was running. Otherwise restore only the keys, with \
+         --keys-only or --prefix; or first delete the data and compact its history; or give the \
+         servers more memory"
     )]
     NoRoom,
     #[error(
-        "this server has too little memory to hold the backup beside its data and clients: use \
-         another server, restore one --prefix at a time, or give it more memory"
+        "this server has too little memory to hold the backup beside its data and clients: restore \
+         one --prefix at a time, use a server with more free memory, or give this one more"
     )]
     NoRoomToRead,
     #[error(
@@ -100,7 +101,15 @@ pub enum BackupError {
          the keys, with --keys-only or --prefix; or free space on their volumes, or enlarge those"
     )]
     NoDisk,
-    #[error("another backup is being restored")]
+    #[error(
+        "the server {0} does not answer, so it may lack the memory. Try again once it does, or once \
+         `remora members` shows it as failed"
+    )]
+    Unanswered(String),
+    #[error(
+        "another backup is being restored or previewed: try again once that has ended. If its server \
+         has failed, that takes up to two minutes"
+    )]
     InProgress,
     #[error("the backup was not read to its end, because the server stops")]
     Interrupted,

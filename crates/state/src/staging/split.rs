@@ -34,12 +34,18 @@ impl State {
         self.supports(Feature::StagedKeys) && row.value.len() <= limits::LOG_COMMAND / 2
     }
 
+    /// Returns the memory of the catalog, leases, sessions and access control.
+    fn size_without_key_rows(&self) -> u64 {
+        let key_rows = self.keys_size + self.keys.len() as u64 * footprint::VERSION;
+        self.usage().live().saturating_sub(key_rows)
+    }
+
     /// Returns the cost of a backup that has arrived in a file of `file_len` bytes. Visits all its keys.
     pub fn restore_cost(&self, backup: &State, file_len: u64) -> RestoreCost {
-        let key_rows = backup.keys_size + backup.keys.len() as u64 * footprint::VERSION;
-        let other_rows = backup.usage().live().saturating_sub(key_rows);
-        let mut cost =
-            RestoreCost { data: other_rows, file: other_rows, changes: other_rows, log: 0 };
+        let other_rows = backup.size_without_key_rows();
+        // The current rows are removed one by one, each with a change and from a copy of its tables.
+        let changes = other_rows + self.size_without_key_rows() / 4 * 5;
+        let mut cost = RestoreCost { data: other_rows, file: other_rows, changes, log: 0 };
         let mut deletions = self.keys.len() as u64;
         for (key, row) in backup.keys.iter() {
             cost.data += self.staged_size(key, row);

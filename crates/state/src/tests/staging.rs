@@ -1,18 +1,18 @@
 //! Keys that are staged as rows restore the same state as a file does, in less memory.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use remora_model::{Feature, limits};
+use remora_model::{Feature, LeaseId, limits};
 
 use super::TestStore;
 use super::logs::{log, log_at};
 use super::restore::{backup, restore, stage};
 use crate::{
-    BackupReader, Command, Decoder, KeyBatch, LEVEL, Outcome, Put, RestoreCost, SnapshotScope,
-    State,
+    BackupReader, Command, KeyBatch, LEVEL, Outcome, Put, RestoreCost, SnapshotScope, State,
 };
 
 const ID: u128 = 7;
@@ -91,14 +91,15 @@ fn the_restored_keys_are_the_staged_rows() {
 }
 
 #[test]
-fn a_server_that_has_missed_the_end_of_a_restore_needs_no_room_for_its_keys() {
-    let level = Feature::StagedKeys.level();
-    let mut store = store_with(level, 2, &[1 << 19; 8]);
-    stage_split(&mut store, &backup(&store_with(level, 1, &[1 << 19; 8]).state));
-    let mut decoder =
-        Decoder::new(SCOPE).sharing_rows_with(&store.state).with_memory_limit(1 << 20);
-    run(&mut store, Command::Restore { id: ID, lineage: 99 });
-    assert_eq!(decoder.push(&store.state.encode(SCOPE)), Ok(()));
+fn the_removal_of_current_rows_counts_toward_the_cost() {
+    let file = backup(&store_with(LEVEL, 1, &[1]).state);
+    let mut store = store_with(LEVEL, 1, &[]);
+    let (cost, usage) = (split(&store.state, &file).0, store.state.usage());
+    for id in 1..=100 {
+        run(&mut store, Command::LeaseGrant { id: LeaseId(id), ttl: Duration::from_secs(60) });
+    }
+    let leases = store.state.usage().live() - usage.live();
+    assert!(split(&store.state, &file).0.changes > cost.changes + leases);
 }
 
 #[test]
