@@ -1,7 +1,7 @@
 //! Decides whether the servers have room for a restore or an import, beside their data and clients.
 //!
-//! A server that runs out of memory is killed, so each one that runs must say that it has enough. One that runs out of disk
-//! only falls behind, so a majority suffices.
+//! A server that runs out of memory is killed, so each one that runs must say that it has enough.
+//! One that runs out of disk only falls behind, so a majority suffices.
 
 use std::sync::Arc;
 use std::time::Duration;
