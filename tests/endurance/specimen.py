@@ -39,10 +39,9 @@ class Specimen:
             agent.stop()
 
     def age_logs(self):
-        oldest = [min(list_segments(server)) for server in self.cluster.servers]
-        self.pad_until("there are snapshots", lambda s: any(s.data_dir.glob("snapshots/*.snap")))
         # Until then, a server could do without its snapshot.
-        wait_until("all logs are purged", lambda: not any(path.exists() for path in oldest))
+        oldest = {server: min(list_segments(server)) for server in self.cluster.servers}
+        self.pad_until("all logs are purged", lambda s: not oldest[s].exists())
         # The loss of the last segment is hardest to detect if that does not record the purge.
         newest = {server: max(list_segments(server)) for server in self.cluster.servers}
         self.pad_until("there are new segments", lambda s: max(list_segments(s)) > newest[s])
