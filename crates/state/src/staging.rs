@@ -95,7 +95,8 @@ impl State {
         State { staging: None, ..self.clone() }
     }
 
-    pub(crate) fn staged_under(&self, id: u128) -> Option<&Staging> {
+    /// Returns what is staged, if it belongs to the upload with this id.
+    pub fn staged_under(&self, id: u128) -> Option<&Staging> {
         self.staging.as_ref().filter(|staging| staging.id == id)
     }
 

@@ -94,7 +94,7 @@ impl Drop for StagedUpload<'_> {
     /// The request of a client that disconnects is dropped wherever it waits.
     fn drop(&mut self) {
         let id = self.id;
-        if self.cluster.snapshot().staging().is_some_and(|staging| staging.id == id) {
+        if self.cluster.snapshot().staged_under(id).is_some() {
             let cluster = self.cluster.clone();
             tokio::spawn(async move { cluster.unstage(id).await });
         }
