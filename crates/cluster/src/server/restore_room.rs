@@ -42,11 +42,7 @@ fn lacks_disk(server: &Server, room: Room) -> bool {
 pub async fn check(server: &Server, own: Room, others: Room) -> Result<(), BackupError> {
     let (answers, silent) = ask_others(server, others).await;
     // The busiest server is the likeliest not to answer. One that is down has no clients when it returns.
-    let is_up = |member: &&Arc<Member>| {
-        let state = server.replica.snapshot();
-        state.is_alive(member) && !state.has_left(member)
-    };
-    if let Some(member) = silent.iter().find(is_up) {
+    if let Some(member) = silent.iter().find(|member| server.replica.snapshot().is_alive(member)) {
         return Err(BackupError::Unanswered(member.name.to_string()));
     }
     decide(own_shortage(server, own).await, &answers, &server.cluster_status().voters)
