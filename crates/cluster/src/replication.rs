@@ -1,6 +1,7 @@
 //! Replication to agents without a log: the stream's format, its sender, and how it is applied.
 
 pub mod apply_stream;
+mod catalog_sender;
 pub mod checksum;
 pub mod downstream;
 mod extent;

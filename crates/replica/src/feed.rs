@@ -12,6 +12,9 @@ use remora_lifecycle::memory::Cache;
 use remora_model::{Applied, NodeId, limits};
 use remora_state::Changes;
 
+/// The changes of the catalog that outlast their entries may take the ring's size, divided by this.
+const CATALOG_DIVISOR: usize = 8;
+
 /// Changes of one log entry, encoded at most once for all receivers.
 #[derive(Debug)]
 pub struct Published {
@@ -63,6 +66,47 @@ struct Ring {
     base: Applied,
     entries: VecDeque<Arc<Published>>,
     weight: usize,
+    /// The entries up to `base` that have changed more than keys, without those. A burst of large keys
+    /// evicts all entries at once, and that is when edges need the catalog's changes most.
+    catalog: VecDeque<Arc<Published>>,
+    /// Position before the oldest of those.
+    catalog_base: Applied,
+    catalog_weight: usize,
+}
+
+impl Ring {
+    fn end(&self) -> Applied {
+        self.entries.back().map_or(self.base, |entry| entry.changes.applied)
+    }
+
+    /// Evicts the oldest entries, until the ring is within its bounds.
+    fn trim(&mut self, max_weight: usize) {
+        while self.entries.len() > limits::RING_ENTRIES
+            || self.weight + self.catalog_weight > max_weight
+        {
+            let Some(oldest) = self.entries.pop_front() else { break };
+            self.weight -= oldest.weight();
+            self.base = oldest.changes.applied;
+            if oldest.changes.concern_more_than_keys() {
+                let rest = Published::new(oldest.changes.without_keys());
+                self.catalog_weight += rest.weight();
+                self.catalog.push_back(Arc::new(rest));
+            }
+            while self.catalog_weight > max_weight / CATALOG_DIVISOR
+                && let Some(oldest) = self.catalog.pop_front()
+            {
+                self.catalog_weight -= oldest.weight();
+                self.catalog_base = oldest.changes.applied;
+            }
+        }
+    }
+}
+
+fn entries_after(
+    entries: &VecDeque<Arc<Published>>,
+    position: Applied,
+) -> impl Iterator<Item = Arc<Published>> {
+    entries.range(entries.partition_point(|entry| entry.changes.applied <= position)..).cloned()
 }
 
 /// An agent, if it has a certificate, and a sequence number. The agent's old stream may still be
@@ -118,41 +162,38 @@ impl Feed {
         let Some(last) = published.last().map(|entry| entry.changes.applied) else { return };
         let mut ring = self.ring.lock();
         for entry in published {
-            // `after` searches by position, and receivers take a gap for a damaged stream.
-            debug_assert!(
-                ring.entries.back().is_none_or(|last| {
-                    last.changes.applied.index + 1 == entry.changes.applied.index
-                }),
-                "the feed has a gap before {:?}",
-                entry.changes.applied
-            );
+            debug_assert!(ring.end() < entry.changes.applied, "`after` searches by position");
             ring.weight += entry.weight();
             ring.entries.push_back(entry);
         }
-        while ring.entries.len() > limits::RING_ENTRIES || ring.weight > Cache::RecentChanges.max()
-        {
-            let Some(oldest) = ring.entries.pop_front() else { break };
-            ring.weight -= oldest.weight();
-            ring.base = oldest.changes.applied;
-        }
+        ring.trim(Cache::RecentChanges.max());
         drop(ring);
         self.tick.send_replace(last);
     }
 
     pub(super) fn reset(&self, at: Applied) {
-        *self.ring.lock() = Ring { base: at, ..Ring::default() };
+        *self.ring.lock() = Ring { base: at, catalog_base: at, ..Ring::default() };
         self.tick.send_replace(at);
     }
 
     /// Returns at most `most` entries after `position`.
     pub fn after(&self, position: Applied, most: usize) -> Fetch {
         let ring = self.ring.lock();
-        let end = ring.entries.back().map_or(ring.base, |entry| entry.changes.applied);
-        if position < ring.base || position > end {
+        if position < ring.base || position > ring.end() {
             return Fetch::Snapshot;
         }
-        let from = ring.entries.partition_point(|entry| entry.changes.applied <= position);
-        Fetch::Tail(ring.entries.iter().skip(from).take(most).cloned().collect())
+        Fetch::Tail(entries_after(&ring.entries, position).take(most).collect())
+    }
+
+    /// Like [`Feed::after`], for a receiver that needs no keys. It reaches further back, where the
+    /// keys are missing, and so are the entries that have changed nothing else.
+    pub fn catalog_after(&self, position: Applied, most: usize) -> Fetch {
+        let ring = self.ring.lock();
+        if position < ring.catalog_base || position > ring.end() {
+            return Fetch::Snapshot;
+        }
+        let older = entries_after(&ring.catalog, position);
+        Fetch::Tail(older.chain(entries_after(&ring.entries, position)).take(most).collect())
     }
 
     /// Adds a receiver that has the changes up to `position`.

@@ -119,34 +119,22 @@ impl Changes {
 
     /// Returns the changes that are replicated to edges: all but those for servers only.
     pub fn shared(&self) -> Cow<'_, Changes> {
-        let is_secret = |change: &Change| {
-            matches!(
-                change,
-                Change::Token(..)
-                    | Change::Staged(_)
-                    | Change::StagedKeys(_)
-                    | Change::Imported(_)
-                    | Change::Password(..)
-                    | Change::Secret(..)
-                    | Change::ImportedToken(..)
-                    | Change::BackupSaved(_)
-                    | Change::TokenPolicies(..)
-                    | Change::Name(NameChange::TokenServices(..))
-                    | Change::Name(NameChange::MemberToken(..))
-                    | Change::Name(NameChange::TokenTracked(..))
-                    | Change::Name(NameChange::LostAt(..) | NameChange::AppsEnded(_))
-                    | Change::Name(NameChange::Exclusion(..) | NameChange::TokenCreated(..))
-                    | Change::Name(NameChange::TokenName(..) | NameChange::FormerServer(..))
-                    | Change::Name(NameChange::TokenServer(..) | NameChange::TokenLeftBehind(..))
-                    | Change::Name(NameChange::TokenRegistersByPolicy(_))
-                    | Change::Name(NameChange::ExcludedToken(..))
-            )
-        };
-        if !self.rows.iter().any(is_secret) {
+        if !self.rows.iter().any(Change::is_secret) {
             return Cow::Borrowed(self);
         }
-        let rows = self.rows.iter().filter(|row| !is_secret(row)).cloned().collect();
+        let rows = self.rows.iter().filter(|row| !row.is_secret()).cloned().collect();
         Cow::Owned(Changes { rows, ..*self })
+    }
+
+    /// Returns the shared changes for a state from [`crate::State::without_keys`].
+    pub fn without_keys(&self) -> Changes {
+        let rows = self.rows.iter().filter(|row| !row.is_of_keys() && !row.is_secret());
+        Changes { rows: rows.cloned().collect(), ..*self }
+    }
+
+    /// Returns true if there is a row that [`Changes::without_keys`] keeps.
+    pub fn concern_more_than_keys(&self) -> bool {
+        self.rows.iter().any(|row| !row.is_of_keys() && !row.is_secret())
     }
 
     /// Returns true if replicas are compared after this entry.
@@ -164,6 +152,39 @@ impl Changes {
 }
 
 impl Change {
+    /// Returns true if the change never leaves the servers.
+    fn is_secret(&self) -> bool {
+        matches!(
+            self,
+            Change::Token(..)
+                | Change::Staged(_)
+                | Change::StagedKeys(_)
+                | Change::Imported(_)
+                | Change::Password(..)
+                | Change::Secret(..)
+                | Change::ImportedToken(..)
+                | Change::BackupSaved(_)
+                | Change::TokenPolicies(..)
+                | Change::Name(NameChange::TokenServices(..))
+                | Change::Name(NameChange::MemberToken(..))
+                | Change::Name(NameChange::TokenTracked(..))
+                | Change::Name(NameChange::LostAt(..) | NameChange::AppsEnded(_))
+                | Change::Name(NameChange::Exclusion(..) | NameChange::TokenCreated(..))
+                | Change::Name(NameChange::TokenName(..) | NameChange::FormerServer(..))
+                | Change::Name(NameChange::TokenServer(..) | NameChange::TokenLeftBehind(..))
+                | Change::Name(NameChange::TokenRegistersByPolicy(_))
+                | Change::Name(NameChange::ExcludedToken(..))
+        )
+    }
+
+    /// Returns true for the change of a key, or of a lease or session, which own keys.
+    fn is_of_keys(&self) -> bool {
+        matches!(
+            self,
+            Change::Key(..) | Change::Lease(..) | Change::Session(..) | Change::LockDelay(..)
+        )
+    }
+
     /// Returns true if the change isn't visible to any query, and advances no index.
     pub(super) fn is_quiet(&self) -> bool {
         matches!(

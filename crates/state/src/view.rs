@@ -286,6 +286,33 @@ impl State {
         tables
     }
 
+    /// Returns this state without its keys, leases and sessions. It shares all other rows, so it
+    /// takes neither time nor memory. [`crate::Changes::without_keys`] continue it.
+    pub fn without_keys(&self) -> State {
+        let State { keys, tombstones, leases, sessions, lease_keys, deletions, recent, .. } =
+            State::default();
+        State {
+            keys,
+            tombstones,
+            leases,
+            sessions,
+            lease_keys,
+            deletions,
+            recent,
+            keys_size: 0,
+            value_discount: 0,
+            tombstones_size: 0,
+            history: None,
+            held: Some(HeldRanges::default()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether this state has the whole catalog, and no policies restrict it.
+    pub fn has_whole_catalog(&self) -> bool {
+        self.has_catalog() && self.view().is_none_or(|view| view.policies.is_none())
+    }
+
     /// Returns this state with what a newer view of the same agent knows better: the ACLs and users, and
     /// the catalog if it has one. Keys, sessions and the position stay as they are.
     pub fn overlaid_with(&self, newer: &State) -> State {

@@ -1,9 +1,13 @@
 //! Keeps the catalog current while the replication stream is congested.
 //!
 //! A stream is ordered, so on a slow link a change of the catalog waits behind all earlier writes of
-//! keys, and calls go to instances that have left. For that time, a second stream carries a view of
-//! the catalog into a second replica. Lookups and templates use that while it is ahead
-//! (`replica/newer_view.rs`). Keys and linearizable reads wait for the main stream.
+//! keys, and calls go to instances that have left. For that time, a second stream carries the
+//! changes without their keys into a second replica, which begins with the catalog of the first.
+//! Lookups and templates use that while it is ahead (`replica/newer_view.rs`). Keys and linearizable
+//! reads wait for the main stream.
+//!
+//! If the source cannot continue that catalog, as after a restore or for an edge with policies, the
+//! second stream is a view, and begins with its snapshot.
 //!
 //! The edges of a relay lag as much as the relay does. So it announces its bypass in its heartbeats,
 //! and serves theirs from it.
@@ -22,7 +26,8 @@ use remora_state::Topic;
 use super::receiver::CurrentSource;
 use super::source_search::{SourceError, Sources, next_frame};
 use crate::peer::status::LEADERLESS;
-use crate::replication::apply_stream::StreamApplier;
+use crate::replication::apply_stream::{StreamApplier, StreamError};
+use crate::replication::messages::{NEEDS_SNAPSHOT, ReplicationRequest};
 
 const SUBJECT: &str = "cluster/congestion";
 const CONGESTED: &str =
@@ -39,6 +44,10 @@ const ENCODING_RATIO: u64 = 4;
 /// A snapshot of this size is cheaper than a wait for one large frame, whose bytes count only at its end.
 const SMALL_SNAPSHOT: u64 = 1 << 20;
 
+/// A snapshot may take the room for the edge's data, divided by this. The main state may be held twice
+/// meanwhile, while its own snapshot arrives.
+const ROOM_DIVISOR: u64 = 4;
+
 /// The task that opens and closes the bypass.
 pub struct CatalogBypass {
     pub sources: Arc<Sources>,
@@ -50,13 +59,18 @@ pub struct CatalogBypass {
 impl CatalogBypass {
     pub async fn run(mut self) {
         let (sources, bypass) = (self.sources.clone(), self.applier.replica());
+        let mut is_declined = false;
         loop {
             sleep(CHECK_INTERVAL).await;
-            if let Some(source) = self.congested_source() {
+            let source = self.congested_source();
+            is_declined &= source.is_some();
+            let needs_snapshot = is_declined || !self.can_continue();
+            if let Some(source) = source.filter(|it| !needs_snapshot || self.affords_snapshot(it)) {
                 tokio::select! {
-                    () = until_over(&sources, &bypass, source) => {}
-                    Err(error) = self.follow(source) => {
+                    () = until_over(&sources, &bypass, source.addr) => {}
+                    Err(error) = self.follow(source.addr, needs_snapshot) => {
                         tracing::debug!(%error, "cannot follow the catalog on a second stream");
+                        is_declined |= asks_for_snapshot(&error);
                     }
                 }
                 self.status_board.clear(SUBJECT);
@@ -70,24 +84,45 @@ impl CatalogBypass {
         }
     }
 
-    /// Returns the current source, if a bypass from there is worth its snapshot.
-    fn congested_source(&self) -> Option<SocketAddr> {
+    /// Returns the current source, if keys delay the catalog from there.
+    fn congested_source(&self) -> Option<CurrentSource> {
         let replica = &self.sources.replica;
         let state = replica.snapshot();
-        let catalog = state.usage().without_keys();
         // A starting edge has a stream of the catalog already.
-        if !state.has_catalog() || replica.awaits_keys() || catalog > self.applier.options.max_state
-        {
+        if !state.has_catalog() || replica.awaits_keys() {
             return None;
         }
         let upstream = self.sources.selector.upstream.borrow();
-        let source = upstream.as_ref()?;
-        is_worthwhile(source, state.holds_all_keys(), catalog).then_some(source.addr)
+        upstream.as_ref().filter(|source| is_congested(source, state.holds_all_keys())).cloned()
     }
 
-    async fn follow(&mut self, source: SocketAddr) -> Result<!, SourceError> {
+    /// Returns whether this agent has a catalog to which the changes of the log can be applied.
+    fn can_continue(&self) -> bool {
+        match self.applier.state() {
+            own if own.is_bootstrapped() => {
+                own.has_whole_catalog() && !self.applier.awaits_snapshot()
+            }
+            _ => self.sources.replica.snapshot().has_whole_catalog(),
+        }
+    }
+
+    fn snapshot_room(&self) -> u64 {
+        self.applier.options.max_state / ROOM_DIVISOR
+    }
+
+    fn affords_snapshot(&self, source: &CurrentSource) -> bool {
+        let catalog = self.sources.replica.snapshot().usage().without_keys();
+        catalog <= self.snapshot_room() && is_worth_a_snapshot(source, catalog)
+    }
+
+    async fn follow(&mut self, source: SocketAddr, anew: bool) -> Result<!, SourceError> {
+        let max_state = Some(self.snapshot_room());
         let CatalogBypass { sources, applier, status_board } = self;
-        let request = applier.options.request_after(applier.state()).encode();
+        if !anew && !applier.state().is_bootstrapped() {
+            applier.share_catalog(&sources.replica.snapshot());
+        }
+        let request = applier.options.request_after(applier.state());
+        let request = ReplicationRequest { anew, max_state, ..request }.encode();
         let opened = sources.streams.open_stream(source, RpcChannel::Replication, request);
         let mut stream = opened.await?;
         let bypass = applier.replica();
@@ -95,16 +130,22 @@ impl CatalogBypass {
         applier.begin();
         // The first frame is a heartbeat.
         let (mut heard, mut source_age) = (Instant::now(), Duration::ZERO);
+        let mut first_position = None;
         loop {
             let frame = next_frame(&mut stream, SILENCE).await?;
             let mark = changes.mark();
             if let Some(status) = applier.take(frame)? {
                 heard = Instant::now();
+                first_position.get_or_insert(status.applied);
                 source_age = status.last_contact.min(status.bypass_age.unwrap_or(Duration::MAX));
             }
             // Lookups would not use a recovered catalog, and go back to that of the main stream.
             let newer = applier.state();
             if !newer.has_catalog() || newer.is_recovery_of(&sources.replica.snapshot()) {
+                continue;
+            }
+            // The heartbeats tell the catalog's age only once the changes before them have arrived.
+            if first_position.is_none_or(|first| newer.applied() < first) {
                 continue;
             }
             let age = source_age.saturating_add(heard.elapsed());
@@ -137,17 +178,23 @@ async fn until_over(sources: &Sources, bypass: &Replica, source: SocketAddr) {
     }
 }
 
-/// Returns whether to open a bypass, for a catalog that takes this many bytes of memory.
+fn asks_for_snapshot(error: &SourceError) -> bool {
+    matches!(error, SourceError::Stream(StreamError::Declined(why)) if why == NEEDS_SNAPSHOT)
+}
+
+/// Returns whether keys delay the stream from this source, or that of the source itself.
+fn is_congested(source: &CurrentSource, holds_all_keys: bool) -> bool {
+    let is_overdue = holds_all_keys && source.heard.elapsed() > OVERDUE;
+    !source.lost && (is_overdue || source.status.bypass_age.is_some())
+}
+
+/// Returns whether to request the snapshot of a catalog that takes this many bytes of memory.
 ///
-/// Its snapshot adds to the congestion, which may be that of a source with hundreds of edges. So a
-/// large one is requested only once the delay has cost as many bytes.
-fn is_worthwhile(source: &CurrentSource, holds_all_keys: bool, catalog: u64) -> bool {
-    if source.lost {
-        return false;
-    }
-    let is_congested = holds_all_keys && source.heard.elapsed() > OVERDUE;
-    let is_cheap = catalog / ENCODING_RATIO <= source.bytes_since_heard + SMALL_SNAPSHOT;
-    source.status.bypass_age.is_some() || (is_congested && is_cheap)
+/// It adds to the congestion, which may be that of a source with hundreds of edges. So a large one is
+/// requested only once the delay has cost as many bytes, unless the congested link is another one.
+fn is_worth_a_snapshot(source: &CurrentSource, catalog: u64) -> bool {
+    source.status.bypass_age.is_some()
+        || catalog / ENCODING_RATIO <= source.bytes_since_heard + SMALL_SNAPSHOT
 }
 
 #[cfg(test)]
@@ -175,17 +222,23 @@ mod tests {
         let leaderless = CurrentSource { status, ..current.clone() };
         let status = SourceStatus { bypass_age: Some(Duration::ZERO), ..SourceStatus::default() };
         let congested_relay = CurrentSource { status, ..current.clone() };
-        for (case, source, holds_all_keys, catalog, expected) in [
-            ("no heartbeats", &congested, true, 1 << 20, true),
-            ("heartbeats", &current, true, 1 << 20, false),
-            ("a lost source", &lost, true, 1 << 20, false),
-            ("no leader", &leaderless, true, 1 << 20, false),
-            ("a stream without keys", &congested, false, 1 << 20, false),
-            ("a large catalog", &congested, true, 20 << 20, false),
-            ("the same after as many bytes", &long_congested, true, 20 << 20, true),
-            ("a view behind a congested relay", &congested_relay, false, 20 << 20, true),
+        for (case, source, holds_all_keys, expected) in [
+            ("no heartbeats", &congested, true, true),
+            ("heartbeats", &current, true, false),
+            ("a lost source", &lost, true, false),
+            ("no leader", &leaderless, true, false),
+            ("a stream without keys", &congested, false, false),
+            ("a view behind a congested relay", &congested_relay, false, true),
         ] {
-            assert_eq!(is_worthwhile(source, holds_all_keys, catalog), expected, "{case}");
+            assert_eq!(is_congested(source, holds_all_keys), expected, "{case}");
+        }
+        for (case, source, catalog, expected) in [
+            ("a small catalog", &congested, 1 << 20, true),
+            ("a large catalog", &congested, 20 << 20, false),
+            ("the same after as many bytes", &long_congested, 20 << 20, true),
+            ("the same behind a congested relay", &congested_relay, 20 << 20, true),
+        ] {
+            assert_eq!(is_worth_a_snapshot(source, catalog), expected, "{case}");
         }
     }
 }

@@ -20,7 +20,7 @@
 //!
 //! * The state never goes back, neither within its lineage nor to the history before a restore.
 //! * `Changes` are applied in the order of the log. An entry that is already applied is skipped,
-//!   and a gap is an error.
+//!   and a gap is an error, except on a bypass (`catalog_sender.rs`).
 //! * A snapshot replaces the state only when it is complete. Until then, readers see the old state.
 //!   If the memory does not suffice for the keys of both, a view comes in between.
 //! * Nothing of a higher feature level than this agent supports is applied.
@@ -291,16 +291,25 @@ impl StreamApplier {
     }
 
     /// Returns an applier for a second stream of the catalog (`edge/catalog_bypass.rs`).
-    pub fn for_bypass(&self, writer: Writer) -> StreamApplier {
+    pub fn for_bypass(&self, mut writer: Writer) -> StreamApplier {
         let options = RequestOptions {
             max_extent: Extent::Catalog,
-            // The main state may be held twice meanwhile, while its own snapshot arrives.
-            max_state: self.options.max_state / 4,
             is_starting: false,
             is_bypass: true,
             ..self.options
         };
-        StreamApplier::secondary(writer, options, self.level)
+        // A relay continues the catalogs of its own edges from the feed.
+        if !options.relay {
+            writer.disable_feed();
+        }
+        writer.exclude_from_budget();
+        StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
+    }
+
+    /// Begins with the catalog of the agent's main state, so that a bypass needs no snapshot.
+    pub fn share_catalog(&mut self, main: &State) {
+        self.options.anew = false;
+        self.writer.install(main.without_keys());
     }
 
     /// Frees the state.
@@ -509,7 +518,8 @@ impl StreamApplier {
         if changes.applied.index <= at {
             return Ok(());
         }
-        if changes.applied.index != at + 1 {
+        // A bypass does not get the entries that have changed only keys.
+        if changes.applied.index != at + 1 && !self.options.is_bypass {
             // The entries before the gap are valid, so readers get them before the stream ends.
             self.writer.publish();
             return Err(StreamError::Gap { from: at, to: changes.applied.index });

@@ -16,15 +16,15 @@ use remora_rpc::{PeerCaller, StreamSender, Streamer};
 use remora_state::State;
 
 use super::messages::{
-    FollowedHistory, NOT_JOINED, ReplicationFrame, ReplicationRequest, SERVERS_REPLACED,
-    STATE_TOO_LARGE, SourceStatus,
+    FollowedHistory, NEEDS_SNAPSHOT, NOT_JOINED, ReplicationFrame, ReplicationRequest,
+    SERVERS_REPLACED, STATE_TOO_LARGE, SourceStatus,
 };
 use super::receiver_memory::ReceiverMemory;
 use super::sender::ReplicationSender;
 use super::snapshot_cache::SnapshotCache;
 use super::source_selection::too_deep;
 use super::view_sender::{ViewLimiter, ViewSender};
-use super::{extent, heartbeat_interval};
+use super::{catalog_sender, extent, heartbeat_interval};
 use crate::peer::status::LEADERLESS;
 
 /// How long a receiver waits for this agent to learn of its admission. Then it asks another one.
@@ -152,6 +152,14 @@ impl<'a> Downstream<'a> {
         }
         if let Some(why) = receiver.and_then(|receiver| lack(&state, receiver, &request)) {
             return self.send(ReplicationFrame::Declined(why.to_owned())).await;
+        }
+        if request.is_bypass && !request.anew {
+            drop(state);
+            if !catalog_sender::can_continue(replica, receiver, &request, request.applied) {
+                return self.send(ReplicationFrame::Declined(NEEDS_SNAPSHOT.to_owned())).await;
+            }
+            self.send_heartbeat().await?;
+            return catalog_sender::run(self, receiver, request).await;
         }
         let can_resume =
             is_known && !request.anew && matches!(replica.feed().after(applied, 0), Fetch::Tail(_));

@@ -18,6 +18,9 @@ use crate::peer::survey::Survey;
 /// Why a source declines a receiver whose `max_state` is too small. Receivers compare this text.
 pub const STATE_TOO_LARGE: &str = "the cluster's data does not fit into this agent's memory";
 
+/// Why a source declines a bypass without `anew`. Receivers compare this text.
+pub const NEEDS_SNAPSHOT: &str = "the changes since this agent's position are not available";
+
 // Why a source declines a receiver if it cannot serve requests either. Receivers compare these
 // texts, so they must not change.
 pub const SOURCE_LOST: &str = "this relay has lost its own source";
@@ -47,7 +50,8 @@ pub struct ReplicationRequest {
     /// The receiver is an edge that has just started, and takes the catalog before the keys.
     #[serde(deserialize_with = "if_sent")]
     pub is_starting: bool,
-    /// The stream only serves lookups while the receiver's main stream is congested.
+    /// The stream only serves lookups while the receiver's main stream is congested. Without `anew`,
+    /// it has the changes since `applied` without their keys.
     #[serde(deserialize_with = "if_sent")]
     pub is_bypass: bool,
 }

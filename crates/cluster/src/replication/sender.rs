@@ -47,7 +47,7 @@ use super::messages::{ReplicationFrame, ReplicationRequest, changes_frame_header
 use super::pace::Pace;
 
 /// Maximum number of entries taken from the feed at once.
-const MAX_ENTRIES: usize = 512;
+pub(super) const MAX_ENTRIES: usize = 512;
 /// Maximum size of encoded changes that are copied into one frame. Each receiver gets its own copy.
 const MAX_COPIED_BYTES: usize = 64 << 10;
 

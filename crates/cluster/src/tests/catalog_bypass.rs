@@ -5,10 +5,11 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use remora_model::Folded;
-use remora_state::{Extent, Topic};
+use remora_replica::Fetch;
+use remora_state::{CatalogOp, Command, Extent, Outcome, Topic};
 
 use super::edge_policies::{self, POLICY, edge_with, set_rules};
-use super::extents::{put_large_keys, register};
+use super::extents::{node_with, put_large_keys, register};
 use super::world::{Agent, World, until};
 use crate::{CatalogAge, Config};
 
@@ -72,6 +73,71 @@ async fn the_catalog_overtakes_the_keys_on_a_slow_link() {
         assert_eq!(edge.cluster.replica.newer_catalog_age(), None);
         assert!(!edge.status_board().contains(CONGESTED));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_catalog_is_continued_although_the_keys_have_overrun_the_feed() {
+    for (has_relay, max_extent) in
+        [(false, Extent::All), (true, Extent::All), (true, Extent::Catalog)]
+    {
+        let (world, network) = World::with_test_network();
+        let server = world.servers(1).await.remove(0);
+        let propose = async |ops| {
+            assert_eq!(server.cluster.propose(Command::Catalog(ops)).await, Ok(Outcome::Done));
+        };
+        // Its snapshot would take 20 s on the link.
+        let names: Vec<_> = (0..4000).map(|number| format!("{number:x<60}")).collect();
+        for names in names.chunks(50) {
+            propose(names.iter().flat_map(|name| node_with(name, name, None)).collect()).await;
+        }
+        let mut relays = Vec::new();
+        if has_relay {
+            relays.push(start(world.relay("r1", &[server.addr()])).await);
+        }
+        let join = [relays.first().unwrap_or(&server).addr()];
+        let edge = start(Config { max_extent, ..world.edge("e1", &join) }).await;
+        if has_relay {
+            network.block("e1", server.name());
+        }
+        network.throttle(server.name(), if has_relay { "r1" } else { "e1" }, SLOW);
+
+        put_large_keys(&server, KEYS).await;
+        register(&server, "db").await;
+        propose(vec![CatalogOp::RemoveNode(Folded::new(&names[0]))]).await;
+        let position = server.cluster.snapshot().applied();
+        put_large_keys(&server, 3 * KEYS).await;
+        assert!(matches!(server.cluster.replica.feed().after(position, 0), Fetch::Snapshot));
+        register(&server, "web").await;
+        sleep(Duration::from_secs(4)).await;
+        for (service, expected) in
+            [("db", true), ("web", true), (&names[0], false), (&names[1], true)]
+        {
+            assert_eq!(resolves(&edge, service), expected, "{has_relay} {max_extent:?} {service}");
+        }
+        assert_eq!(edge.cluster.lookup_snapshot().key_count(), 0, "it keeps no old keys in memory");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_catalog_of_a_restore_overtakes_its_keys() {
+    let (world, network) = World::with_test_network();
+    let server = world.servers(1).await.remove(0);
+    register(&server, "db").await;
+    put_large_keys(&server, KEYS).await;
+    let mut backup = Vec::new();
+    server.cluster.snapshot().back_up(&mut backup).unwrap();
+    let delete = Command::Catalog(vec![CatalogOp::RemoveNode(Folded::new("db"))]);
+    server.cluster.propose(delete).await.unwrap();
+    let edge = start(world.edge("e1", &[server.addr()])).await;
+    network.throttle(server.name(), "e1", SLOW);
+    for (number, piece) in backup.chunks(1 << 20).enumerate() {
+        let (offset, bytes) = ((number as u64) << 20, piece.to_vec().into());
+        server.cluster.propose(Command::Stage { id: 1, offset, bytes }).await.unwrap();
+    }
+    server.cluster.propose(Command::Restore { id: 1, lineage: 77 }).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    assert!(resolves(&edge, "db"));
+    assert_ne!(edge.cluster.replica.snapshot().identity().lineage, 77);
 }
 
 #[tokio::test(start_paused = true)]

@@ -29,7 +29,7 @@ pub(crate) fn external_node(name: &str) -> NodeDef {
 }
 
 /// Returns the operations that register a node with an instance of `service`.
-fn node_with(service: &str, name: &str, agent: Option<NodeId>) -> Vec<CatalogOp> {
+pub(super) fn node_with(service: &str, name: &str, agent: Option<NodeId>) -> Vec<CatalogOp> {
     let (node, def) = (Folded::new(name), ServiceDef::new(service, service));
     let source = if agent.is_some() { Source::Api } else { Source::Catalog };
     let put_node = CatalogOp::PutNode(NodeDef { agent, ..external_node(name) });

@@ -1,10 +1,12 @@
 //! Tests of the change feed and the backlog.
 
 use remora_model::{Applied, ClusterTime, Role, TokenId, limits};
-use remora_state::{Changes, Command, SnapshotScope, State, TokenDef, TokenPut};
+use remora_state::{
+    CatalogOp, Changes, Command, NodeDef, SnapshotScope, State, TokenDef, TokenPut,
+};
 
-use super::{bootstrapped, put, run};
-use crate::{Backlog, Fetch};
+use super::{bootstrapped, node, put, run};
+use crate::{Backlog, Fetch, Writer};
 
 fn tail(fetch: Fetch) -> Vec<u64> {
     match fetch {
@@ -58,6 +60,34 @@ fn a_position_outside_the_ring_needs_a_snapshot() {
     writer.install(state);
     assert!(matches!(replica.feed().after(at(0), 1), Fetch::Snapshot));
     assert_eq!(tail(replica.feed().after(at(1), 1)), [0; 0]);
+}
+
+#[test]
+fn changes_of_the_catalog_outlast_a_burst_of_keys_within_their_own_bound() {
+    let (mut writer, replica) = bootstrapped();
+    let register = |number: usize, len: usize| {
+        let meta = [("padding".to_owned(), "x".repeat(len))].into_iter().collect();
+        let CatalogOp::PutNode(def) = node(&format!("node{number}")) else { unreachable!() };
+        Command::Catalog(vec![CatalogOp::PutNode(NodeDef { meta, ..def })])
+    };
+    let burst = |writer: &mut Writer| {
+        for _ in 0..limits::RING_BYTES >> 19 {
+            run(writer, put("a", &"x".repeat(1 << 18)));
+        }
+    };
+    run(&mut writer, put("a", "1"));
+    run(&mut writer, register(0, 1));
+    burst(&mut writer);
+    burst(&mut writer);
+    assert!(matches!(replica.feed().after(at(1), 1), Fetch::Snapshot));
+    assert_eq!(tail(replica.feed().catalog_after(at(1), 1)), [3]);
+    assert!(tail(replica.feed().catalog_after(at(3), 1))[0] > 4);
+
+    for number in 1..4000 {
+        run(&mut writer, register(number, 500));
+    }
+    burst(&mut writer);
+    assert!(matches!(replica.feed().catalog_after(at(1), 1), Fetch::Snapshot));
 }
 
 #[test]
