@@ -28,7 +28,7 @@ from .memory_tables import (
 
 READERS = 16
 READS = 8
-STALLED_READERS = 200
+STALLED_READERS = 1000
 INSTANCES = 24_000
 CATALOG_READS = [
     "/v1/catalog/service/web?pretty",
@@ -184,17 +184,33 @@ def check_update_of_small_server(cluster):
     require(count_rows(small) == count_rows(large), "the small server has not caught up")
 
 
+def stall_forwarded_reads(agent):
+    """Clients that do not read must leave room for small requests, and all must work once they have left."""
+    path = "/v1/kv/k/{}/0".format
+    for _ in range(2):
+        with contextlib.ExitStack() as stack:
+            readers = [Connection(agent, receive_buffer=4 * KIB) for _ in range(STALLED_READERS)]
+            for number, reader in enumerate(readers):
+                stack.callback(reader.close)
+                reader.send("GET", path(number % 100))
+            statuses = collections.Counter(reader.socket.recv(12, socket.MSG_PEEK)[9:] for reader in readers)
+            agent.cluster.remarks.append(str(dict(statuses)))
+            require(statuses[b"200"] and set(statuses) <= {b"200", b"429"}, f"unclear results: {statuses}")
+            require_reads(agent)
+        wait_until("a large read succeeds", lambda: agent.must("GET", path(0)))
+
+
 def check_reads_through_small_server(cluster):
     """It keeps the state that has filled its memory, and has to buffer the responses that it forwards."""
     large, _, small = start_three(cluster, [AMPLE, AMPLE, SERVER])
     Filler(large, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
     wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
-    for _ in range(2):
-        with contextlib.ExitStack() as stack:
-            readers = [Connection(small, receive_buffer=4 * KIB) for _ in range(STALLED_READERS)]
-            for number, reader in enumerate(readers):
-                stack.callback(reader.close)
-                reader.send("GET", f"/v1/kv/k/{number % 100}/0")
-            for reader in readers:
-                reader.socket.recv(1, socket.MSG_PEEK)
-            require_reads(small)
+    stall_forwarded_reads(small)
+
+
+def check_reads_through_edge(cluster):
+    server = cluster.start_server(AMPLE)
+    Filler(server, keys(1, 640 * KIB)).grow_unrefused(SERVER // 2)
+    edge = cluster.start_sidecar().wait_ready()
+    require(not edge.must("GET", "/status").json()["holds_all_keys"], "the edge would forward nothing")
+    stall_forwarded_reads(edge)

@@ -28,7 +28,7 @@ use http::{Extensions, HeaderName, Request, Response, Uri, Version};
 use tokio::time::Instant;
 
 use remora_cluster::{Cluster, OwnToken, ReadError};
-use remora_http::{BodyError, FromCheck};
+use remora_http::{BodyError, FromCheck, ReadOnly};
 use remora_lifecycle::TaskContext;
 use remora_model::{CallError, KeyRange, limits};
 
@@ -172,10 +172,15 @@ impl Forwarder {
 
     async fn read_within(
         &self,
-        mut request: impl Fn() -> Request<Body> + Send,
+        request: impl Fn() -> Request<Body> + Send,
         lifetime: Lifetime,
         server_timeout: Duration,
     ) -> Result<Response<Body>, ForwardError> {
+        let mut request = move || {
+            let mut request = request();
+            request.extensions_mut().insert(ReadOnly);
+            request
+        };
         for _ in 1..READ_ATTEMPTS {
             match self.send_within(&mut request, lifetime, server_timeout).await {
                 Err(ForwardError::Call(CallError::Lost(_))) => {}

@@ -55,4 +55,4 @@ pub use routes::{Refusal, RequestKind, RouteRules, Routes};
 pub use server::{Limits, serve};
 pub use token::token;
 pub use traced::{Traced, known_method};
-pub use tunnel::{Streamed, TunnelSender, serve_tunnel};
+pub use tunnel::{ReadOnly, Streamed, TunnelSender, serve_tunnel};

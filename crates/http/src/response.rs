@@ -67,6 +67,7 @@ use std::{io, mem};
 
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
+use http::response::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -185,11 +186,7 @@ where
         _ => State::Open(body),
     };
     if matches!(state, State::Refused) {
-        head.status = StatusCode::TOO_MANY_REQUESTS;
-        head.headers.remove(CONTENT_ENCODING);
-        head.headers.insert(CONTENT_LENGTH, HeaderValue::from(REFUSAL.len()));
-        head.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-        head.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        refuse(&mut head);
     }
     let is_grpc_read = refusal == Refusal::GrpcTrailers;
     // A read of unknown length is a stream of events, or is produced piece by piece. Its size
@@ -197,6 +194,28 @@ where
     let refusal = if refusal == Refusal::Status && len.is_none() { Refusal::Wait } else { refusal };
     let admission = backlog.map(|backlog| Admission::new(backlog, refusal));
     Response::from_parts(head, BudgetedBody { state, is_grpc_read, chunked_connection, admission })
+}
+
+/// Turns the head of a response into that of a 429 with the text [`REFUSAL`].
+fn refuse(head: &mut Parts) {
+    head.status = StatusCode::TOO_MANY_REQUESTS;
+    head.headers.remove(CONTENT_ENCODING);
+    head.headers.insert(CONTENT_LENGTH, HeaderValue::from(REFUSAL.len()));
+    head.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    head.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+}
+
+/// Returns what a client gets in place of the response with this head, for which there is no memory.
+pub(crate) fn refusal(mut head: Parts) -> Response<axum::body::Body> {
+    let content_type = head.headers.get(CONTENT_TYPE);
+    if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+        // Without a message, gRPC has its status in the headers.
+        head.headers.remove(CONTENT_LENGTH);
+        head.headers.extend(resource_exhausted());
+        return Response::from_parts(head, axum::body::Body::empty());
+    }
+    refuse(&mut head);
+    Response::from_parts(head, REFUSAL.into())
 }
 
 /// Reserves memory for the first frame before the head is sent, while a refusal is still possible.

@@ -1,6 +1,7 @@
 //! HTTP/2 on a connection between two agents, for requests that one passes on to the other.
 
 mod events;
+mod receive;
 
 use std::convert::identity;
 use std::error::Error as _;
@@ -11,11 +12,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::mpsc;
-use futures::future::{self, BoxFuture, join};
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, TryStreamExt as _};
+use futures::future::{BoxFuture, join};
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http::{HeaderName, HeaderValue, Request, Response};
 use http_body::{Body, Frame};
-use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client;
 use hyper::client::conn::TrySendError;
@@ -34,8 +35,7 @@ use crate::body::in_progress::in_progress;
 use crate::conn::work::Work;
 use crate::handler::Handler;
 use crate::http2_limits::Http2Limits;
-use crate::read_ahead::ReadAhead;
-use crate::response::{Backlogs, Transport, budgeted};
+use crate::response::{Backlogs, Transport, budgeted, refusal};
 
 /// An agent that does not answer a ping for `SILENCE` is gone.
 const PING: Duration = Duration::from_secs(1);
@@ -67,6 +67,11 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// streamed response may end with an error for lack of memory: see [`crate::prefetch`].
 #[derive(Debug, Clone, Copy)]
 pub struct Streamed;
+
+/// The extension of a request that changes nothing. If there is no memory for its response, its client
+/// gets a refusal. The outcome of any other request is then unknown.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadOnly;
 
 /// Sends requests through a tunnel. Clones share the connection.
 #[derive(Clone)]
@@ -108,6 +113,7 @@ impl TunnelSender {
             Some(ClientId(id)) => request.headers_mut().insert(CLIENT, id.into()),
             None => request.headers_mut().remove(CLIENT),
         };
+        let is_read_only = request.extensions().get::<ReadOnly>().is_some();
         let is_buffered = request.extensions().get::<Streamed>().is_none();
         if is_buffered {
             request.headers_mut().insert(BUFFERED, HeaderValue::from_static("true"));
@@ -128,8 +134,11 @@ impl TunnelSender {
             return Ok(response);
         }
         let (head, body) = response.into_parts();
-        let body = read_ahead(body).await.map_err(lost)?;
-        Ok(Response::from_parts(head, body))
+        match receive::receive(body).await.map_err(lost)? {
+            Some(body) => Ok(Response::from_parts(head, body)),
+            None if is_read_only => Ok(refusal(head)),
+            None => Err(lost("this agent has no memory for the response")),
+        }
     }
 }
 
@@ -148,15 +157,6 @@ fn why_no_response<B>(mut error: TrySendError<Request<B>>) -> CallError {
     } else {
         lost(error.error())
     }
-}
-
-async fn read_ahead(body: axum::body::Body) -> Result<axum::body::Body, BoxError> {
-    let (mut sender, trailers) = mpsc::channel(1);
-    let chunks = BodyStream::new(body).err_into::<BoxError>().try_filter_map(move |frame| {
-        future::ok(frame.into_data().map_err(|trailers| sender.try_send(trailers)).ok())
-    });
-    let data = ReadAhead::read(chunks.boxed()).await?.into_stream().map_ok(Frame::data);
-    Ok(axum::body::Body::new(StreamBody::new(data.chain(trailers.map(Ok)))))
 }
 
 /// Hands hyper's tasks, at most two for each open request, to the future that drives the tunnel.
@@ -192,7 +192,7 @@ async fn serve(stream: Connection, handler: Handler, audit: AuditedClient, shutd
     let counted = work.clone();
     let backlogs = Backlogs::default();
     let answer = service_fn(move |request: Request<Incoming>| {
-        let refusal = audit.routes.refusal(&request);
+        let when_full = audit.routes.refusal(&request);
         let client = request.headers().get(CLIENT).and_then(|id| id.to_str().ok()?.parse().ok());
         let share = request.headers().contains_key(BUFFERED).then(|| counted.begin());
         let answering =
@@ -204,7 +204,7 @@ async fn serve(stream: Connection, handler: Handler, audit: AuditedClient, shutd
                 work.iter().for_each(Work::note_progress);
                 frame
             };
-            budgeted(response, refusal, transport).map(|body| body.map_frame(note_progress))
+            budgeted(response, when_full, transport).map(|body| body.map_frame(note_progress))
         })
     });
     let mut connection = pin!(http2.serve_connection(TokioIo::new(stream), answer));

@@ -270,6 +270,11 @@ impl MemoryBudget {
         shares::SMALL_POOL.of(self.limit()).min(limits::LINK_RESPONSE)
     }
 
+    /// Returns the memory that a kind of request gets however short it is.
+    pub fn pool_minimum(&self) -> usize {
+        shares::POOL_MINIMUM.of(self.limit())
+    }
+
     /// Returns the size of the definitions that apps may register with this agent. The catalog does
     /// not count their secret parts.
     pub fn registrations(&self) -> usize {
@@ -288,8 +293,12 @@ impl MemoryBudget {
     /// progress. The pools only keep kinds of use from starving each other: this is the one account that
     /// covers them all, and also the state, its copies, the caches and fragmentation.
     pub fn has_room_for(&self, bytes: usize) -> bool {
-        let bytes = bytes + self.totals.pending.load(Relaxed);
-        let fits = |resident: usize| resident + bytes < shares::PRESSURE_FULL.of(self.limit());
+        self.stays_below(Pressure::Full, bytes + self.totals.pending.load(Relaxed))
+    }
+
+    /// Returns whether this much more memory would leave the agent below a pressure.
+    pub fn stays_below(&self, pressure: Pressure, bytes: usize) -> bool {
+        let fits = |resident: usize| Pressure::of(resident + bytes, self.limit()) < pressure;
         self.sample();
         fits(self.resident()) || fits(0) && fits(self.sample_exactly())
     }
