@@ -5,6 +5,7 @@ import json
 import os
 import random
 import shutil
+import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -108,6 +109,37 @@ def check_restore_beside_busy_servers(cluster, cores):
         require(count_rows(server) == count_rows(idle), f"{server.name} has other keys")
 
 
+def open_watches(agent, stack, connections):
+    for number in range(connections):
+        watch = stack.enter_context(contextlib.closing(agent.connect()))
+        requests = ({"create_request": {"key": encode(f"{number}/{it}")}} for it in range(20))
+        watch.request("POST", "/v3/watch", "".join(map(json.dumps, requests)))
+        watch.getresponse()
+
+
+def check_restore_at_paused_server(cluster):
+    """A server whose clients have taken the room for a restore cannot say so, and applies it later."""
+    idle, busy, _ = start_three(cluster, 3 * [SERVER])
+    backup, tiny = str(cluster.directory / "backup"), keys(ROWS, 0)
+    grow_to(Filler(idle, tiny), 75, MIB // 4)
+    expected = count_rows(idle)[0]
+    require(idle.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
+    delete_and_compact(idle)
+    # The entries of the restore must reach the paused server, and no snapshot in their place.
+    with contextlib.ExitStack() as watches, ThreadPoolExecutor(1) as pool:
+        open_watches(busy, watches, 2 * WATCHERS)
+        cluster.remarks.append(f"clients: {read_anonymous_memory(busy) // MIB} MiB")
+        busy.process.send_signal(signal.SIGSTOP)
+        watches.callback(busy.process.send_signal, signal.SIGCONT)
+        wait_until("it is listed as failed", lambda: try_restore(idle, backup, "--dry-run"), 120)
+        index = idle.status()["committed"]
+        restore = pool.submit(try_restore, idle, backup)
+        wait_until("the staging has begun", lambda: restore.done() or idle.status()["committed"] > index + 1)
+        busy.process.send_signal(signal.SIGCONT)
+        cluster.remarks.append(f"restored: {restore.result()}")
+    wait_until("it has the keys", lambda: count_rows(busy.wait_ready())[0] == expected, 120)
+
+
 def check_restore_beside_full_server(cluster):
     """The server that receives the restore has room for it, but the connections of another have taken that."""
     idle, busy, _ = start_three(cluster, 3 * [SERVER])
@@ -115,11 +147,7 @@ def check_restore_beside_full_server(cluster):
     delete_and_compact(idle)
     grow_to(Filler(idle, VALUES), 20, MIB)
     with contextlib.ExitStack() as watches:
-        for number in range(WATCHERS):
-            watch = watches.enter_context(contextlib.closing(busy.connect()))
-            requests = ({"create_request": {"key": encode(f"{number}/{it}")}} for it in range(20))
-            watch.request("POST", "/v3/watch", "".join(map(json.dumps, requests)))
-            watch.getresponse()
+        open_watches(busy, watches, WATCHERS)
         wait_until("the idle server has room", lambda: read_anonymous_memory(idle) < SERVER // 4)
         taken = read_anonymous_memory(busy)
         require(taken > SERVER // 3, f"the clients take too little memory for this cell: {taken}")
@@ -150,12 +178,8 @@ def check_restore_at_full_relay(cluster):
 
     wait_for_marker("False")
     with contextlib.ExitStack() as clients:
-        for number in range(WATCHERS // 3):
-            for agent in (relay, edge):
-                watch = clients.enter_context(contextlib.closing(agent.connect()))
-                requests = ({"create_request": {"key": encode(f"{number}/{it}")}} for it in range(20))
-                watch.request("POST", "/v3/watch", "".join(map(json.dumps, requests)))
-                watch.getresponse()
+        for agent in (relay, edge):
+            open_watches(agent, clients, WATCHERS // 3)
         require(try_restore(server, backup), "the restore was refused")
         wait_for_marker("True")
     del cluster.remarks[:]

@@ -133,6 +133,15 @@ impl MemoryGuard {
     }
 }
 
+/// Returns whether a command ends a restore for which this server's clients have left no memory.
+///
+/// All servers are asked before a restore is committed, but one that was unreachable or paused may have
+/// had many clients, or got them since.
+pub(crate) fn is_crowded_out(state: &State, command: &Command) -> bool {
+    let Some(staging) = state.staging().filter(|_| command.reads_staged()) else { return false };
+    !memory::budget().stays_below(Pressure::Critical, staging.pending() as usize)
+}
+
 /// Returns the memory that the state takes while all of its keys are being deleted.
 fn deletion_peak(state: &State) -> u64 {
     state.usage().total() + state.key_count() as u64 * KEY_DELETION

@@ -19,7 +19,7 @@ use super::log_store::LogStore;
 use super::snapshot_store::{SnapshotStore, StoredSnapshot};
 use crate::clock::ClusterClock;
 use crate::feature_level::FeatureLevelGuard;
-use crate::memory_guard::MemoryGuard;
+use crate::memory_guard::{MemoryGuard, is_crowded_out};
 use crate::network::messages::SnapshotId;
 use crate::status_signals::{StatusSignal, StatusSignals};
 use crate::types::{Entry, LogId, Reply, Snapshot, SnapshotMeta, StoredMembership, Types, applied};
@@ -165,7 +165,8 @@ impl StateMachine {
         Reply(None)
     }
 
-    fn apply_entry(&mut self, entry: &Entry) -> io::Result<Reply> {
+    /// `is_own`: this server has proposed the entry, as the leader.
+    fn apply_entry(&mut self, entry: &Entry, is_own: bool) -> io::Result<Reply> {
         let at = applied(&entry.log_id);
         debug_assert!(
             self.last
@@ -186,7 +187,13 @@ impl StateMachine {
                     let why = format!("entry {} of the log cannot be read: {error}", at.index);
                     io::Error::new(io::ErrorKind::InvalidData, why)
                 })?;
-                if !self.memory.can_apply(self.writer.state(), &proposal.command) {
+                let (state, command) = (self.writer.state(), &proposal.command);
+                // A follower gets the result of a restore as a snapshot later. Nobody could send one
+                // to the leader, and a starting server has no clients.
+                let is_optional = !is_own && !self.is_replaying;
+                if !self.memory.can_apply(state, command)
+                    || is_optional && is_crowded_out(state, command)
+                {
                     self.stall();
                     return Ok(self.skip_entry(entry));
                 }
@@ -234,7 +241,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let begun = Instant::now();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let reply = self.apply_entry(&entry)?;
+            let reply = self.apply_entry(&entry, responder.is_some())?;
             if self.writer.is_publication_due() {
                 self.writer.publish();
             }

@@ -15,6 +15,11 @@ use crate::rows::KeyRow;
 /// About what a key's numbers and lengths take in the log.
 const ENCODED_OVERHEAD: u64 = 48;
 
+/// The memory to remove the current rows other than keys, in relation to their size. Each gets a change,
+/// and is removed from a copy of its tables. Twice their size would refuse restores that peak at 69 % of
+/// the memory.
+const REMOVAL_PERCENT: u64 = 125;
+
 /// What the restore or import of a backup takes on each server, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RestoreCost {
@@ -43,8 +48,7 @@ impl State {
     /// Returns the cost of a backup that has arrived in a file of `file_len` bytes. Visits all its keys.
     pub fn restore_cost(&self, backup: &State, file_len: u64) -> RestoreCost {
         let other_rows = backup.size_without_key_rows();
-        // The current rows are removed one by one, each with a change and from a copy of its tables.
-        let changes = other_rows + self.size_without_key_rows() / 4 * 5;
+        let changes = other_rows + self.size_without_key_rows() * REMOVAL_PERCENT / 100;
         let mut cost = RestoreCost { data: other_rows, file: other_rows, changes, log: 0 };
         let mut deletions = self.keys.len() as u64;
         for (key, row) in backup.keys.iter() {
