@@ -132,9 +132,9 @@ def check_restore_at_paused_server(cluster):
         busy.process.send_signal(signal.SIGSTOP)
         watches.callback(busy.process.send_signal, signal.SIGCONT)
         wait_until("it is listed as failed", lambda: try_restore(idle, backup, "--dry-run"), 120)
-        index = idle.status()["committed"]
+        index = idle.status()["applied"]
         restore = pool.submit(try_restore, idle, backup)
-        wait_until("the staging has begun", lambda: restore.done() or idle.status()["committed"] > index + 1)
+        wait_until("the staging has begun", lambda: restore.done() or idle.status()["applied"] > index + 1)
         busy.process.send_signal(signal.SIGCONT)
         cluster.remarks.append(f"restored: {restore.result()}")
     wait_until("it has the keys", lambda: count_rows(busy.wait_ready())[0] == expected, 120)

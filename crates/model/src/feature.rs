@@ -115,6 +115,8 @@ pub enum Feature {
     LastImport,
     /// `Command::StageKeys` and `PeerRequest::CheckRoom`.
     StagedKeys,
+    /// A source continues the catalog of a congested edge without a snapshot.
+    CatalogFeed,
 }
 
 impl Feature {
@@ -143,7 +145,7 @@ impl Feature {
             | ReturningServers | Surveys | BackupTime => 8,
             RestoreKeepsAccess | ServerTokens | RegistrationByPolicy | Slots | OutdatedBackup
             | EndedApps | TakenAddress | LeaderPermissions | DeniedServices | LastImport
-            | StagedKeys => 9,
+            | StagedKeys | CatalogFeed => 9,
         }
     }
 }
@@ -209,6 +211,7 @@ mod tests {
             (DeniedServices, 9),
             (LastImport, 9),
             (StagedKeys, 9),
+            (CatalogFeed, 9),
         ] {
             assert_eq!(feature.level(), level, "{feature:?}");
         }

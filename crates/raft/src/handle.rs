@@ -104,6 +104,7 @@ impl PreparedRaft {
             .await
             .map_err(|error| start_failure(error.to_string()))?;
         let status = publish_status(&core, &replica, metrics);
+        memory.follow_status(status.clone());
         let lease = LeaderLease::new(core.clone(), config.election_max);
         tokio::spawn(run_elections(core.clone(), lease.clone(), memory.clone()));
         register_log_times(metrics, &opened);

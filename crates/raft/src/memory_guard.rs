@@ -10,39 +10,60 @@
 //! * Its own apps stay in discovery, through a view that `cluster` replicates from the leader.
 //! * A snapshot that fits ends the stall. So does a start with more memory, which replays the log.
 //!
-//! `apply` refuses data well before most voters would stall, so servers of one size do not.
+//! `apply` refuses data well before most voters would stall, so servers of one size do not. One whose
+//! clients have taken the room for a restore only *waits*: it keeps storing entries, and applies them
+//! once the clients have left.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::memory::{self, Pressure, ServerMemory};
 use remora_state::{Command, Decoder, KEY_DELETION, SnapshotScope, State};
 
 use crate::network::messages::SnapshotId;
+use crate::status::Role;
+use crate::status_watch::StatusWatch;
 
 /// How long a snapshot that did not fit is not received again. Clients may have held the memory.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(30);
+/// How often a server that waits measures its memory.
+const ROOM_INTERVAL: Duration = Duration::from_millis(250);
 
-#[derive(Debug)]
 pub(crate) struct MemoryGuard {
     memory: ServerMemory,
     stalled_since: Mutex<Option<Instant>>,
     refused_snapshot: Mutex<Option<(SnapshotId, Instant)>>,
+    waiting_since: Mutex<Option<Instant>>,
+    /// Set once the log has been replayed.
+    status: OnceLock<StatusWatch>,
 }
 
 impl MemoryGuard {
     pub(crate) fn new(memory: ServerMemory) -> MemoryGuard {
-        MemoryGuard { memory, stalled_since: Mutex::default(), refused_snapshot: Mutex::default() }
+        MemoryGuard {
+            memory,
+            stalled_since: Mutex::default(),
+            refused_snapshot: Mutex::default(),
+            waiting_since: Mutex::default(),
+            status: OnceLock::new(),
+        }
     }
 
-    pub(crate) fn stalled_since(&self) -> Option<Instant> {
-        *self.stalled_since.lock()
+    pub(crate) fn follow_status(&self, status: StatusWatch) {
+        self.status.get_or_init(|| status);
+    }
+
+    /// Returns since when the server has stalled, or waits.
+    pub(crate) fn stopped_since(&self) -> Option<Instant> {
+        let stalled_since = *self.stalled_since.lock();
+        stalled_since.or(*self.waiting_since.lock())
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
-        self.stalled_since().is_some()
+        self.stalled_since.lock().is_some()
     }
 
     pub(crate) fn stall(&self) {
@@ -57,7 +78,7 @@ impl MemoryGuard {
 
     /// Returns whether the server can no longer follow the leader.
     pub(crate) fn is_behind(&self) -> bool {
-        self.is_stalled() || self.refused_snapshot.lock().is_some()
+        self.stopped_since().is_some() || self.refused_snapshot.lock().is_some()
     }
 
     /// Returns whether the server should neither lead nor be relied on.
@@ -97,6 +118,25 @@ impl MemoryGuard {
         usage.live() <= room && state.can_hold_staged(room, command.reads_staged())
     }
 
+    /// Waits until the clients leave room for the command that ends a restore, which takes `bytes`.
+    ///
+    /// All servers are asked before a restore is committed, but one that was paused or unreachable may
+    /// have many clients. They leave, because a server that waits is not ready and ends its watches.
+    /// A leader does not wait, or nobody would serve them, and a starting server has none.
+    pub(crate) async fn until_room_for(&self, bytes: u64) {
+        let is_led = |it: &StatusWatch| !matches!(it.get().role, Role::Leader | Role::Stopped);
+        while self.status.get().is_some_and(is_led)
+            && !memory::budget().stays_below(Pressure::Critical, bytes as usize)
+        {
+            if self.stopped_since().is_none() {
+                tracing::warn!("this server applies a restore only once it has fewer clients");
+                *self.waiting_since.lock() = Some(Instant::now());
+            }
+            sleep(ROOM_INTERVAL).await;
+        }
+        *self.waiting_since.lock() = None;
+    }
+
     /// Returns whether a starting server must stall before it replays the next batch of its log.
     pub(crate) fn must_stall_replay(&self) -> bool {
         // The buffers with which the log was opened take tens of MiB, so on a very small server
@@ -131,15 +171,6 @@ impl MemoryGuard {
     pub(crate) fn forget_refusal(&self) {
         *self.refused_snapshot.lock() = None;
     }
-}
-
-/// Returns whether a command ends a restore for which this server's clients have left no memory.
-///
-/// All servers are asked before a restore is committed, but one that was unreachable or paused may have
-/// had many clients, or got them since.
-pub(crate) fn is_crowded_out(state: &State, command: &Command) -> bool {
-    let Some(staging) = state.staging().filter(|_| command.reads_staged()) else { return false };
-    !memory::budget().stays_below(Pressure::Critical, staging.pending() as usize)
 }
 
 /// Returns the memory that the state takes while all of its keys are being deleted.

@@ -122,6 +122,11 @@ impl Replica {
         self.shared.root.load_full()
     }
 
+    /// Returns whether both are readers of one writer.
+    pub fn is_same(&self, other: &Replica) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
     /// Returns the state that templates follow: the current one, unless it is frozen.
     pub fn template_snapshot(&self) -> Arc<State> {
         self.shared.frozen.load_full().unwrap_or_else(|| self.client_snapshot())

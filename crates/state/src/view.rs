@@ -325,7 +325,7 @@ impl State {
             state.queries = newer.queries.clone();
             // A service that new policies withhold must not look like one without instances.
             if self.view.is_some() || newer.view().is_some_and(|view| view.policies.is_some()) {
-                state.view = newer.view.clone();
+                state.view = newer.view.clone().or(state.view);
                 state.held.get_or_insert_default();
             }
         }

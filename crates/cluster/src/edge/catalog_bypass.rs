@@ -19,6 +19,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::{Level, StatusBoard};
+use remora_model::Feature;
 use remora_replica::Replica;
 use remora_rpc::RpcChannel;
 use remora_state::Topic;
@@ -98,12 +99,14 @@ impl CatalogBypass {
 
     /// Returns whether this agent has a catalog to which the changes of the log can be applied.
     fn can_continue(&self) -> bool {
-        match self.applier.state() {
+        let main = self.sources.replica.snapshot();
+        let has_base = match self.applier.state() {
             own if own.is_bootstrapped() => {
                 own.has_whole_catalog() && !self.applier.awaits_snapshot()
             }
-            _ => self.sources.replica.snapshot().has_whole_catalog(),
-        }
+            _ => main.has_whole_catalog(),
+        };
+        has_base && main.supports(Feature::CatalogFeed)
     }
 
     fn snapshot_room(&self) -> u64 {

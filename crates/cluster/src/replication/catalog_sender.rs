@@ -41,6 +41,8 @@ pub(super) async fn run(
     let mut position = request.applied;
     // An entry of keys alone only advances the position, which can wait for the next heartbeat.
     let mut unsent: Option<Changes> = None;
+    // A heartbeat vouches for the catalog's age, so it follows all changes that were there before it.
+    let mut heartbeat = None;
     loop {
         feed_end.mark_unchanged();
         let Fetch::Tail(tail) = replica.feed().catalog_after(position, MAX_ENTRIES) else {
@@ -59,20 +61,18 @@ pub(super) async fn run(
             unsent = Some(changes);
             frames.extend(unsent.take_if(|it| !it.rows.is_empty()).map(|it| frame(&it).encode()));
         }
-        downstream.send_all(frames).await?;
-        if !is_last {
-            continue;
+        if let Some(heartbeat) = heartbeat.take_if(|_| is_last) {
+            let last = unsent.take().map(|changes| frame(&changes));
+            frames.extend(last.into_iter().chain([heartbeat]).map(|it| it.encode()));
         }
-        tokio::select! {
-            biased;
-            _ = downstream.heartbeat_timer.tick() => {
-                if let Some(changes) = unsent.take() {
-                    downstream.send(frame(&changes)).await?;
-                }
-                downstream.send_heartbeat().await?;
+        downstream.send_all(frames).await?;
+        if is_last {
+            tokio::select! {
+                biased;
+                _ = downstream.heartbeat_timer.tick() => heartbeat = Some(downstream.heartbeat()?),
+                // The channel lives as long as the replica.
+                _ = feed_end.changed() => {}
             }
-            // The channel lives as long as the replica.
-            _ = feed_end.changed() => {}
         }
     }
 }

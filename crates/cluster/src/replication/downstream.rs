@@ -72,7 +72,7 @@ pub fn replication_service(
             let receiver = caller.peer.map(|peer| peer.id);
             let bypass = request.is_bypass.then(|| (source.source_state)()?.bypass);
             let replica = bypass.flatten().unwrap_or(replica);
-            let downstream = Downstream::new(&source, &replica, stream);
+            let downstream = Downstream::new(&source, &replica, stream, request.is_bypass);
             if let Err(error) = downstream.serve(receiver, request).await {
                 tracing::debug!(%error, "replication client disconnected");
             }
@@ -87,6 +87,7 @@ pub(super) struct Downstream<'a> {
     pub replica: &'a Replica,
     pub stream: StreamSender,
     pub heartbeat_timer: Interval,
+    is_bypass: bool,
 }
 
 impl Drop for Downstream<'_> {
@@ -96,10 +97,15 @@ impl Drop for Downstream<'_> {
 }
 
 impl<'a> Downstream<'a> {
-    fn new(source: &'a Source, replica: &'a Replica, stream: StreamSender) -> Downstream<'a> {
+    fn new(
+        source: &'a Source,
+        replica: &'a Replica,
+        stream: StreamSender,
+        is_bypass: bool,
+    ) -> Downstream<'a> {
         source.followers.inc();
         let heartbeat_timer = timer(Instant::now(), heartbeat_interval::SHORTEST);
-        Downstream { source, replica, stream, heartbeat_timer }
+        Downstream { source, replica, stream, heartbeat_timer, is_bypass }
     }
 
     /// Returns the number of all streams of this agent.
@@ -207,7 +213,15 @@ impl<'a> Downstream<'a> {
             // The receiver learns the reason when it connects again.
             return Err(io::ErrorKind::NotConnected.into());
         }
-        Ok(ReplicationFrame::Heartbeat(source_state.status))
+        let mut status = source_state.status;
+        if let Some(bypass) = source_state.bypass.filter(|_| self.is_bypass) {
+            // The status has the age of the newer catalog, so the receiver must connect again to get that.
+            if !bypass.is_same(self.replica) {
+                return Err(io::ErrorKind::NotConnected.into());
+            }
+            status.applied = bypass.snapshot().applied();
+        }
+        Ok(ReplicationFrame::Heartbeat(status))
     }
 
     pub async fn send_heartbeat(&mut self) -> io::Result<()> {

@@ -12,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyStream, StreamBody};
 
-use remora_lifecycle::memory::{self, Pool, Reservation};
+use remora_lifecycle::memory::{self, Pool};
 use remora_model::limits;
 
 use super::BoxError;
@@ -23,9 +23,11 @@ use crate::response::warn_deduplicated;
 /// client's connection buffers.
 const BUFFERS: usize = limits::TUNNEL_STREAM_WINDOW as usize + 2 * limits::RESPONSE_SMALL;
 
-/// The buffers of all responses. They may exceed this pool for as long as the agent has room, because
-/// nothing evicts a stalled client from it.
-static OPEN: LazyLock<&Pool> = LazyLock::new(|| Pool::fixed(memory::budget().pool_minimum()));
+/// The buffers that responses get however short the memory is. Nothing evicts a stalled client from this
+/// pool, so further responses are admitted for as long as the agent has room.
+static MINIMUM: LazyLock<&Pool> = LazyLock::new(|| Pool::fixed(memory::budget().pool_minimum()));
+/// The buffers of those further responses, until they have arrived and count as resident memory.
+static ARRIVING: LazyLock<&Pool> = LazyLock::new(|| Pool::fixed(usize::MAX));
 
 /// Returns the same body, once it has arrived. `None`: there is no memory for it.
 pub(super) async fn receive(body: Body) -> Result<Option<Body>, BoxError> {
@@ -42,10 +44,13 @@ pub(super) async fn receive(body: Body) -> Result<Option<Body>, BoxError> {
         len += chunk.len();
         start.push(chunk);
     }
-    let Some(reservation) = reserve(if len <= limits::RESPONSE_CHUNK { 0 } else { buffers }) else {
+    let buffers = if len <= limits::RESPONSE_CHUNK { 0 } else { buffers };
+    let reservation = MINIMUM.try_reserve(buffers);
+    let arriving = reservation.is_none().then(|| ARRIVING.reserve(buffers));
+    if arriving.is_some() && !memory::budget().has_room_for(ARRIVING.used()) {
         warn_deduplicated("forwarded responses exceed their memory: large ones are refused");
         return Ok(None);
-    };
+    }
     let chunks = stream::iter(start).map(Ok).chain(chunks);
     let data = ReadAhead::read(chunks.boxed()).await?.into_stream().map_ok(move |chunk| {
         // The body owns the reservation.
@@ -53,12 +58,4 @@ pub(super) async fn receive(body: Body) -> Result<Option<Body>, BoxError> {
         Frame::data(chunk)
     });
     Ok(Some(Body::new(StreamBody::new(data.chain(trailers.map(Ok))))))
-}
-
-fn reserve(bytes: usize) -> Option<Reservation> {
-    let reservation = OPEN.reserve(bytes);
-    // The buffers of the other responses may not be resident yet.
-    let fits =
-        bytes == 0 || OPEN.used() <= OPEN.max() || memory::budget().has_room_for(OPEN.used());
-    fits.then_some(reservation)
 }

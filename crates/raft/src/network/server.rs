@@ -100,7 +100,7 @@ impl RaftService {
 
     /// Entries count before they are durable, because a follower applies them.
     pub fn behind_since(&self) -> Option<Instant> {
-        self.memory.stalled_since().or_else(|| self.lag.lock().behind_since(self.log.next()))
+        self.memory.stopped_since().or_else(|| self.lag.lock().behind_since(self.log.next()))
     }
 
     pub(crate) fn memory(&self) -> &MemoryGuard {

@@ -12,14 +12,14 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
 use remora_replica::Writer;
-use remora_state::{Effect, SnapshotScope, State};
+use remora_state::{Effect, SnapshotScope, Staging, State};
 use remora_telemetry::{Metrics, short_times};
 
 use super::log_store::LogStore;
 use super::snapshot_store::{SnapshotStore, StoredSnapshot};
 use crate::clock::ClusterClock;
 use crate::feature_level::FeatureLevelGuard;
-use crate::memory_guard::{MemoryGuard, is_crowded_out};
+use crate::memory_guard::MemoryGuard;
 use crate::network::messages::SnapshotId;
 use crate::status_signals::{StatusSignal, StatusSignals};
 use crate::types::{Entry, LogId, Reply, Snapshot, SnapshotMeta, StoredMembership, Types, applied};
@@ -165,8 +165,7 @@ impl StateMachine {
         Reply(None)
     }
 
-    /// `is_own`: this server has proposed the entry, as the leader.
-    fn apply_entry(&mut self, entry: &Entry, is_own: bool) -> io::Result<Reply> {
+    async fn apply_entry(&mut self, entry: &Entry) -> io::Result<Reply> {
         let at = applied(&entry.log_id);
         debug_assert!(
             self.last
@@ -187,15 +186,15 @@ impl StateMachine {
                     let why = format!("entry {} of the log cannot be read: {error}", at.index);
                     io::Error::new(io::ErrorKind::InvalidData, why)
                 })?;
-                let (state, command) = (self.writer.state(), &proposal.command);
-                // A follower gets the result of a restore as a snapshot later. Nobody could send one
-                // to the leader, and a starting server has no clients.
-                let is_optional = !is_own && !self.is_replaying;
-                if !self.memory.can_apply(state, command)
-                    || is_optional && is_crowded_out(state, command)
-                {
+                if !self.memory.can_apply(self.writer.state(), &proposal.command) {
                     self.stall();
                     return Ok(self.skip_entry(entry));
+                }
+                if proposal.command.reads_staged() {
+                    // The budget then keeps new clients from the memory that the restore has announced.
+                    self.writer.publish();
+                    let pending = self.writer.state().staging().map_or(0, Staging::pending);
+                    self.memory.until_room_for(pending).await;
                 }
                 let outcome = self.writer.apply(at, &proposal);
                 self.feature_level_guard.check(self.writer.state())?;
@@ -241,7 +240,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let begun = Instant::now();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let reply = self.apply_entry(&entry, responder.is_some())?;
+            let reply = self.apply_entry(&entry).await?;
             if self.writer.is_publication_due() {
                 self.writer.publish();
             }
