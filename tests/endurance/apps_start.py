@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import os
 import threading
+from functools import partial
 
 from harness.server import HTTP_PORT
 from harness.wait import require
@@ -21,6 +22,11 @@ def cells():
     return {
         "apps/start/late-vpn": late_vpn,
         "apps/start/slow-link/deploy": deploy_beside_large_writes,
+        "apps/start/slow-link/deploy-large-catalog": partial(deploy_beside_large_writes, has_large_catalog=True),
+        "apps/start/slow-link/restore": partial(deploy_beside_large_writes, is_restore=True),
+        "apps/start/slow-link/restore-large-catalog": partial(
+            deploy_beside_large_writes, has_large_catalog=True, is_restore=True
+        ),
         "apps/start/slow-link/renewal": renewal_beside_a_large_read,
         "apps/start/slow-link/slot": slot_beside_a_large_prefix,
     }
@@ -62,7 +68,14 @@ def slow_down(link):
     run("tc", "qdisc", "add", "dev", link, "root", "tbf", "rate", "1mbit", "burst", "16k", "latency", "100ms")
 
 
-def deploy_beside_large_writes():
+def fill_catalog(server):
+    """It takes over a quarter of the room of an edge with 128 MiB."""
+    for number in range(1000):
+        service = {"Service": "other", "Meta": {f"m{it}": "x" * 200 for it in range(48)}}
+        server.must("PUT", "/v1/catalog/register", {"Node": f"n{number}", "Address": "::1", "Service": service})
+
+
+def deploy_beside_large_writes(has_large_catalog=False, is_restore=False):
     """Calls, files and lookups follow an instance to its new port, while earlier keys are still on their way."""
     with Cluster() as cluster:
         site = Site(cluster, "edge")
@@ -84,14 +97,25 @@ def deploy_beside_large_writes():
         def has_keys():
             return edge.call("GET", "/v1/kv/large/15?stale").status == 200
 
+        if has_large_catalog:
+            edge.config["limits"] = {"memory": "128MiB"}
+            fill_catalog(server)
         deploy(1)
         edge.start().wait_ready()
         require(not is_served(), "the old instance answers")
+        if is_restore:
+            put_large_keys(server)
+            backup = server.must("GET", "/v1/snapshot").body
+            server.must("DELETE", "/v1/kv/large/?recurse")
+            edge.must("GET", "/v1/catalog/nodes?consistent")
         slow_down("host1")
-        put_large_keys(server)
+        if is_restore:
+            server.must("PUT", "/v1/snapshot", backup)
+        else:
+            put_large_keys(server)
         # The server's own API stands in for the app.
         deploy(HTTP_PORT)
-        wait_until("calls reach the new instance", is_served)
+        wait_until("calls reach the new instance", is_served, seconds=240)
         wait_until("the file has the new instance", lambda: site.file.read_text().startswith(f"{HTTP_PORT} "))
         for mode in ("", "?stale"):
             found = edge.must("GET", f"/v1/health/service/web{mode}").json()
