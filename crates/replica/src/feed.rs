@@ -162,7 +162,7 @@ impl Feed {
         let Some(last) = published.last().map(|entry| entry.changes.applied) else { return };
         let mut ring = self.ring.lock();
         for entry in published {
-            debug_assert!(ring.end() < entry.changes.applied, "`after` searches by position");
+            debug_assert!(ring.end() <= entry.changes.applied, "`after` searches by position");
             ring.weight += entry.weight();
             ring.entries.push_back(entry);
         }
