@@ -159,6 +159,9 @@ def check_update_of_small_server(cluster):
     for command in ("save", "restore"):
         error = small.cli("snapshot", command, backup).stderr
         require("use another server" in error, f"{command} blames something else: {error}")
+    for method, path, body in [("PUT", "/v1/snapshot", b"backup"), ("GET", "/readyz/linearizable_read", None)]:
+        error = small.call(method, path, body).text
+        require("use another server" in error, f"{path} blames something else: {error}")
     for number in range(2):
         wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
         large.must("PUT", "/v1/agent/service/register", {"Name": "web", "Port": number + 1})

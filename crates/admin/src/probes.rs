@@ -10,7 +10,9 @@ use http::header::{ALLOW, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};
 use tokio::time::Instant;
 
-use remora_cluster::{Cluster, Consistency, OTHER_CLUSTER, OUT_OF_MEMORY, ReadError};
+use remora_cluster::{
+    Cluster, Consistency, OTHER_CLUSTER, OUT_OF_MEMORY, ReadError, STOPPED_APPLYING,
+};
 use remora_lifecycle::{Gate, Level, StatusEntry, Subject, TaskContext, subject};
 use remora_state::AlarmKind;
 
@@ -25,9 +27,6 @@ const STARTUP_LEADER_WAIT: Duration = Duration::from_secs(20);
 
 /// etcd's text for this error.
 const NO_LEADER: &str = "etcdserver: request timed out";
-
-pub(crate) const STOPPED_APPLYING: &str =
-    "this server lacks the memory or the disk to follow the others";
 
 const IN_PROGRESS: &str = "still in progress";
 
@@ -130,6 +129,8 @@ pub async fn ready(
     // that excludes it.
     let is_requested = only.as_ref().is_none_or(|Path(only)| only == LINEARIZABLE);
     let failure = match need {
+        // The read would wait for its own state in vain, and then blame the leader.
+        LeaderNeed::Required if parts.cluster.has_deputy() => Some(STOPPED_APPLYING.to_owned()),
         LeaderNeed::Required if is_requested => linearizable(&parts.cluster).await,
         LeaderNeed::Missing => Some("no cluster leader".to_owned()),
         LeaderNeed::Required | LeaderNeed::Waived => None,

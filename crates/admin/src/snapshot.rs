@@ -22,14 +22,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use remora_admin_api::RestoreResponse;
 use remora_cluster::{
-    AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored, UploadError, unpack_upload,
+    AuthenticatedCaller, Backup, RestoreError, RestoreOptions, Restored, STOPPED_APPLYING,
+    UploadError, unpack_upload,
 };
 use remora_http::{BodyError, pieces};
 use remora_model::limits;
 use remora_state::BackupError;
 
 use super::cluster::{ApiError, Result};
-use super::probes::STOPPED_APPLYING;
 use super::{AdminParts, AdminState, build_response, json};
 
 /// Limit of snapshots that one agent receives at the same time.
@@ -127,8 +127,7 @@ fn status_of(error: &RestoreError) -> StatusCode {
 fn require_current_state(parts: &AdminParts) -> Result<()> {
     parts.cluster.require_server()?;
     if parts.cluster.has_deputy() {
-        let why = format!("{STOPPED_APPLYING}: use another server");
-        return Err(ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, why));
+        return Err(ApiError::Other(StatusCode::SERVICE_UNAVAILABLE, STOPPED_APPLYING.to_owned()));
     }
     Ok(())
 }

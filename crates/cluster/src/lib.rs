@@ -35,7 +35,7 @@ pub use handle::audit::AuditOps;
 pub use handle::backup_file::{
     BackupFileError, Unpacker, UploadError, pack_archive, unpack_upload,
 };
-pub use handle::client_forwarding::ServerConnection;
+pub use handle::client_forwarding::{STOPPED_APPLYING, ServerConnection};
 pub use handle::etcd_trailer::{TrailerStripper, padding};
 pub use handle::import::{ImportError, ImportOptions};
 pub use handle::probe::ProbeResult;

@@ -5,8 +5,8 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Method, StatusCode};
 
 use remora_cluster::{
-    Consistency, ExportError, RestoreError, RestoreOptions, UploadError, pack_archive,
-    unpack_upload,
+    Consistency, ExportError, RestoreError, RestoreOptions, STOPPED_APPLYING, UploadError,
+    pack_archive, unpack_upload,
 };
 use remora_forward::ForwardedBody;
 use remora_http::pieces;
@@ -80,6 +80,9 @@ async fn restore(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         }
         let body = ForwardedBody::read_upload(body).await?;
         return Ok(ForwardedRequest::new(&call).write(body).await?);
+    }
+    if cluster.has_deputy() {
+        return Err(ConsulError::new(StatusCode::SERVICE_UNAVAILABLE, STOPPED_APPLYING));
     }
     let pieces = unpack_upload(pieces(body, limits::HTTP_BODY_TIMEOUT));
     let is_set = |name| call.params.all(name).any(|value| matches!(value, "" | "true"));

@@ -52,8 +52,8 @@ pub async fn restore(
             changes.retain(|key, _| transition.before.key_changed(key) <= since);
             let skipped = (differing - changes.len()) as u64;
             let transactions = plan(changes);
-            rehearse(&transition.before, &transactions)?;
-            Ok((permit, skipped, dismissal(&transition.before, &transactions), transactions))
+            let dismissal = rehearse(&transition.before, &transactions)?;
+            Ok((permit, skipped, dismissal, transactions))
         });
     let (_permit, skipped, dismissal, transactions) = plan.await?;
     if let Some(command) = dismissal {
@@ -89,11 +89,15 @@ fn dismissal(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Option<Command
 }
 
 /// Applies the transactions to a copy of the state. Fails if the quota would stop them halfway, and then
-/// refuse the writes of every other client.
-pub(super) fn rehearse(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Result<()> {
+/// refuse the writes of every other client. Returns the [`dismissal`] that has to precede them.
+pub(super) fn rehearse(
+    state: &State,
+    transactions: &[Vec<ConsulTxnOp>],
+) -> Result<Option<Command>> {
+    let dismissal = dismissal(state, transactions);
     let mut state = state.clone();
     let writes = transactions.iter().cloned().map(Command::ConsulTxn);
-    for command in dismissal(&state, transactions).into_iter().chain(writes) {
+    for command in dismissal.clone().into_iter().chain(writes) {
         let at = Applied { index: state.applied().index + 1, ..state.applied() };
         let proposal = Proposal { stamp: state.stamp(), command };
         let (outcome, changes) = state.apply(at, &proposal);
@@ -114,7 +118,7 @@ pub(super) fn rehearse(state: &State, transactions: &[Vec<ConsulTxnOp>]) -> Resu
         }
         state.apply_changes(&changes);
     }
-    Ok(())
+    Ok(dismissal)
 }
 
 /// Returns transactions that make the changes. Those that free the quota come first.

@@ -28,6 +28,10 @@ use crate::server::Server;
 /// How often a server that forwards checks whether another server should get the requests.
 const DEPUTY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Why a server for which [`Cluster::has_deputy`] holds refuses what it cannot forward.
+pub const STOPPED_APPLYING: &str =
+    "this server lacks the memory or the disk to follow the others: use another server";
+
 /// A connection to a server for clients' requests.
 pub struct ServerConnection {
     pub stream: Connection,

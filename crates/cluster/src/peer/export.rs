@@ -125,10 +125,11 @@ impl ScanLimiter {
         sealed_authority: Bytes,
     ) -> Result<Backup, ExportError> {
         let permit = acquire(&self.downloads).await?;
-        let size = replica.snapshot().usage().total();
-        let memory = memory::budget().backups.acquire(size).await;
         // What another restore has staged is no part of the data, and must not be kept in memory.
-        let state = Arc::new(replica.snapshot().without_staging());
+        let data = || replica.snapshot().without_staging();
+        let size = data().usage().total();
+        let memory = memory::budget().backups.acquire(size).await;
+        let state = Arc::new(data());
         // The length is sent first, so the backup is written twice. The first time, its bytes are
         // only counted.
         let len = self.run(state.clone(), measure).await? + sealed_authority.len() as u64;

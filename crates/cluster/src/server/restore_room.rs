@@ -45,19 +45,25 @@ pub async fn check(server: &Server, own: Room, others: Room) -> Result<(), Backu
     if let Some(member) = silent.iter().find(|member| server.replica.snapshot().is_alive(member)) {
         return Err(BackupError::Unanswered(member.name.to_string()));
     }
-    decide(own_shortage(server, own).await, &answers, &server.cluster_status().voters)
+    judge(server, own, &answers).await
 }
 
 /// Fails if clients have taken the memory that the staged backup has announced. A server that has
 /// passed [`check`] and then crashed does not stop the restore.
 pub async fn check_again(server: &Server) -> Result<(), BackupError> {
     let (answers, _) = ask_others(server, Room::default()).await;
-    decide(own_shortage(server, Room::default()).await, &answers, &server.cluster_status().voters)
+    judge(server, Room::default(), &answers).await
 }
 
-async fn own_shortage(server: &Server, room: Room) -> (NodeId, Shortage) {
-    let lacks_memory = lacks_memory(room).await;
-    (server.id(), Shortage { lacks_memory, lacks_disk: lacks_disk(server, room) })
+/// Measures this server, and decides together with the answers of the others.
+async fn judge(
+    server: &Server,
+    room: Room,
+    others: &[(NodeId, Shortage)],
+) -> Result<(), BackupError> {
+    let own =
+        Shortage { lacks_memory: lacks_memory(room).await, lacks_disk: lacks_disk(server, room) };
+    decide((server.id(), own), others, &server.cluster_status().voters)
 }
 
 /// Returns the answers of the other servers, and those that have given none.
