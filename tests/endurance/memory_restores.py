@@ -61,7 +61,8 @@ def check_undone_deletion(cluster, cores):
 
 
 def delete_and_compact(server):
-    server.must(*etcd("kv/deleterange", **key_range("k")))
+    # On a busy machine, it takes longer than a request waits.
+    wait_until("the keys are deleted", lambda: server.must(*etcd("kv/deleterange", **key_range("k"))))
     # The server may have compacted up to the deletion by itself.
     response = server.call(*etcd("kv/compaction", revision=server.status()["revision"]))
     require(response.status == 200 or "has been compacted" in response.text, f"cannot compact: {response}")
@@ -121,7 +122,7 @@ def check_restore_at_paused_server(cluster):
     """A server whose clients have taken the room for a restore cannot say so, and applies it later."""
     idle, busy, _ = start_three(cluster, 3 * [SERVER])
     backup, tiny = str(cluster.directory / "backup"), keys(ROWS, 0)
-    grow_to(Filler(idle, tiny), 75, MIB // 4)
+    grow_to(Filler(idle, tiny), 97, MIB // 8)
     expected = count_rows(idle)[0]
     require(idle.cli("snapshot", "save", backup).returncode == 0, "cannot save the backup")
     delete_and_compact(idle)
@@ -136,7 +137,14 @@ def check_restore_at_paused_server(cluster):
         restore = pool.submit(try_restore, idle, backup)
         wait_until("the staging has begun", lambda: restore.done() or idle.status()["applied"] > index + 1)
         busy.process.send_signal(signal.SIGCONT)
-        cluster.remarks.append(f"restored: {restore.result()}")
+        require(restore.result(), "the restore was refused")
+
+        def waits():
+            busy.require_running()
+            return "once it has fewer clients" in busy.log()
+
+        wait_until("it waits", waits)
+        idle.wait_writable()
     wait_until("it has the keys", lambda: count_rows(busy.wait_ready())[0] == expected, 120)
 
 

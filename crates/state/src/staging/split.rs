@@ -15,6 +15,9 @@ use crate::rows::KeyRow;
 /// About what a key's numbers and lengths take in the log.
 const ENCODED_OVERHEAD: u64 = 48;
 
+/// What the final command takes for each key beyond its new row: its change, and its topic. Restores of
+/// empty keys peak at about 550 bytes for both together.
+const KEY_CHANGE: u64 = 256;
 /// The memory to remove the current rows other than keys, in relation to their size. Each gets a change,
 /// and is removed from a copy of its tables. Twice their size would refuse restores that peak at 69 % of
 /// the memory.
@@ -53,7 +56,7 @@ impl State {
         let mut deletions = self.keys.len() as u64;
         for (key, row) in backup.keys.iter() {
             cost.data += self.staged_size(key, row);
-            cost.changes += key_overhead(key);
+            cost.changes += key_overhead(key) + KEY_CHANGE;
             if self.stages_as_row(row) {
                 cost.log += encoded_size(key, row);
             } else {
