@@ -273,6 +273,20 @@ def check_watched_deletion(cluster, table):
     require_reads(server)
 
 
+def check_large_event(cluster):
+    """One write wakes many streams, each of which encodes it for a client that does not read."""
+    server = cluster.start_server()
+    write = etcd("kv/put", key=encode("large"), value=random_text(1800 * KIB))
+    server.must(*write)
+    with contextlib.ExitStack() as stack:
+        for _ in range(500):
+            Pools(server, stack).stall(*etcd("watch", create_request={"key": encode("large"), "prev_kv": True}))
+        require_clear("the write", server.call(*write))
+        wait_until("clients are evicted", lambda: "closed the slowest" in server.log())
+        require_reads(server)
+    require_reads(server)
+
+
 def check_large_revision(cluster):
     """The responses fit one at a time, and every watch must get its own."""
     server = cluster.start_server()
@@ -472,6 +486,7 @@ def cells():
         "overload/restores/full-volumes": (check_restore_beside_full_volumes,),
         "overload/restores/paused-peer": (check_restore_at_paused_server,),
         "overload/forwarded-reads": (check_reads_through_edge,),
+        "overload/large-event": (check_large_event,),
         "overload/commands": (check_commands_beside_server,),
         "overload/etcd-file": (check_etcd_file_beside_server,),
         "overload/full-relay": (check_restore_at_full_relay,),

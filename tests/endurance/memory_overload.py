@@ -29,6 +29,7 @@ from .memory_tables import (
 READERS = 16
 READS = 8
 STALLED_READERS = 1000
+WAVE = 100
 INSTANCES = 24_000
 CATALOG_READS = [
     "/v1/catalog/service/web?pretty",
@@ -192,11 +193,14 @@ def stall_forwarded_reads(agent):
     path = "/v1/kv/k/{}/0".format
     for _ in range(2):
         with contextlib.ExitStack() as stack:
-            readers = [Connection(agent, receive_buffer=4 * KIB) for _ in range(STALLED_READERS)]
-            for number, reader in enumerate(readers):
-                stack.callback(reader.close)
-                reader.send("GET", path(number % 100))
-            statuses = collections.Counter(reader.socket.recv(12, socket.MSG_PEEK)[9:] for reader in readers)
+            statuses = collections.Counter()
+            # In waves, because a server would need longer for all at once than its peers wait.
+            for _ in range(STALLED_READERS // WAVE):
+                readers = [Connection(agent, receive_buffer=4 * KIB) for _ in range(WAVE)]
+                for number, reader in enumerate(readers):
+                    stack.callback(reader.close)
+                    reader.send("GET", path(number))
+                statuses.update(reader.socket.recv(12, socket.MSG_PEEK)[9:] for reader in readers)
             agent.cluster.remarks.append(str(dict(statuses)))
             require(statuses[b"200"] and set(statuses) <= {b"200", b"429"}, f"unclear results: {statuses}")
             require_reads(agent)

@@ -293,6 +293,10 @@ where
                         *state = State::Aborted;
                         continue;
                     }
+                    if chunked_connection.is_some() && budget::has_unreturned_loans() {
+                        cx.waker().wake_by_ref();
+                        return Poll::Pending;
+                    }
                     let Some(frame) = ready!(Pin::new(body).poll_frame(cx)) else {
                         return Poll::Ready(None);
                     };

@@ -2,10 +2,12 @@
 //!
 //! Connections only get copies of small chunks. An eviction therefore frees the memory at once,
 //! although the connection of a stalled client never polls its response. A connection that needs a
-//! frame in one piece borrows it, and is closed by the eviction.
+//! frame in one piece borrows it, and is closed by the eviction. That frees the memory only once the
+//! connection's task has run: see [`has_unreturned_loans`].
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,12 +52,27 @@ struct HeldFrame {
 }
 
 /// The [`ErasedBody`] of a borrowed frame.
-struct Borrower(ConnectionTimer);
+struct Borrower {
+    connection: ConnectionTimer,
+    debt: Debt,
+}
+
+/// The memory of a borrowed frame in [`UNRETURNED`], from its eviction until the connection drops it.
+type Debt = Arc<OnceLock<memory::Reservation>>;
+
+static UNRETURNED: LazyLock<&Pool> = LazyLock::new(|| Pool::fixed(memory::budget().pool_minimum()));
+
+/// Returns whether evicted connections still hold much memory. Their tasks are queued behind all streams
+/// that one event has woken, so those must let them run before they build further frames.
+pub(super) fn has_unreturned_loans() -> bool {
+    UNRETURNED.used() > UNRETURNED.max()
+}
 
 /// A borrowed frame, which counts until the connection drops it.
 struct Loan {
     data: Bytes,
     _reservation: Option<Reservation<'static>>,
+    _debt: Debt,
 }
 
 impl AsRef<[u8]> for Loan {
@@ -137,17 +154,21 @@ impl ResponseBudget {
     /// Counts a frame for as long as a connection holds the result. The progress of its client is
     /// unknown, so that counts as slow after [`limits::RESPONSE_LAG`].
     pub(super) fn lend(&'static self, data: Bytes, connection: ConnectionTimer) -> Bytes {
-        let reservation =
-            self.reserve(data.clone(), Box::new(Borrower(connection)), WhenFull::Evict);
-        Bytes::from_owner(Loan { data, _reservation: reservation })
+        let debt = Debt::default();
+        let borrower = Box::new(Borrower { connection, debt: debt.clone() });
+        let reservation = self.reserve(data.clone(), borrower, WhenFull::Evict);
+        Bytes::from_owner(Loan { data, _reservation: reservation, _debt: debt })
     }
 }
 
 /// Closes the connections that have borrowed evicted frames. Bodies run code when they are dropped, so
 /// this must not be called under the table's lock.
 fn close(evicted: Vec<HeldFrame>) {
-    for Borrower(connection) in evicted.iter().filter_map(|frame| frame.source.downcast_ref()) {
-        connection.evict();
+    for frame in &evicted {
+        if let Some(Borrower { connection, debt }) = frame.source.downcast_ref() {
+            debt.get_or_init(|| UNRETURNED.reserve(frame.data.len()));
+            connection.evict();
+        }
     }
     if !evicted.is_empty() {
         warn_deduplicated("unsent responses exceed their memory: closed the slowest");
