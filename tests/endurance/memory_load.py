@@ -89,7 +89,7 @@ def require_reads(agent):
 
 
 def resolve(agent, name):
-    """Returns whether the agent has responded to a query for SRV records."""
+    """Returns the response to a query for SRV records, which is empty if the agent has sent none."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in f"{name}.".split("."))
     question = struct.pack("!6H", 1, 0, 1, 0, 0, 1) + labels + struct.pack("!2H", 33, 1)
     edns = struct.pack("!BHHIH", 0, 41, 65_000, 0, 0)
@@ -97,8 +97,8 @@ def resolve(agent, name):
         client.settimeout(10)
         client.connect((agent.ip, DNS_PORT))
         client.send(question + edns)
-        return bool(client.recv(65_535))
-    return False
+        return client.recv(65_535)
+    return b""
 
 
 class Mock(http.server.ThreadingHTTPServer):

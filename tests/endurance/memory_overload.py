@@ -13,9 +13,9 @@ from functools import partial
 from harness.server import HTTP_PORT
 from harness.wait import require
 
-from .cluster import DEADLINE, wait_until
-from .memory_limit import AMPLE, KIB, MIB, SERVER
-from .memory_load import Connection, encode, random_text, require_reads
+from .cluster import DEADLINE, observe, wait_until
+from .memory_limit import AMPLE, KIB, MIB, SERVER, read_anonymous_memory
+from .memory_load import Connection, encode, random_text, require_reads, resolve
 from .memory_quota import ROWS, VALUES, count_rows, start_three
 from .memory_tables import (
     Filler,
@@ -208,11 +208,54 @@ def stall_forwarded_reads(agent):
 
 
 def check_reads_through_small_server(cluster):
-    """It keeps the state that has filled its memory, and has to buffer the responses that it forwards."""
+    """It needs the memory of its keys for the responses that it forwards."""
     large, _, small = start_three(cluster, [AMPLE, AMPLE, SERVER])
     Filler(large, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
     wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
+    wait_until("it frees its keys", lambda: read_anonymous_memory(small) < SERVER // 2)
     stall_forwarded_reads(small)
+
+
+def check_keys_dropped_by_small_server(cluster):
+    """Nothing at it, or behind it, takes the keys for deleted. That holds without the other servers too."""
+    large, other, small = start_three(cluster, [AMPLE, AMPLE, SERVER])
+    large.must("PUT", "/v1/kv/marker", "kept")
+    large.must(*put("catalog/register", Node="host", Address="192.0.2.1", Service={"Service": "web"}))
+    edges = [cluster.add_edge(name, sources=[small]) for name in ("all-keys", "some-keys")]
+    files = {agent: cluster.directory / f"{agent.name}.txt" for agent in (small, *edges)}
+    edges[1].config["cluster"]["keys"] = "in_use"
+    small.stop()
+    for agent, file in files.items():
+        contents = "{{ key_or('marker', 'deleted') }}"
+        agent.config["templates"] = [{"contents": contents, "destination": str(file), "mode": "0600"}]
+        agent.start().wait_ready()
+    index = small.must("GET", "/v1/kv/marker").headers["x-consul-index"]
+
+    def require_files():
+        for agent, file in files.items():
+            require(file.read_text() == "kept", f"the file of {agent.name} has {file.read_text()}")
+
+    with ThreadPoolExecutor(1) as pool:
+        query = pool.submit(small.call, "GET", f"/v1/kv/marker?index={index}&wait=60s&stale")
+        Filler(large, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
+        wait_until("it has dropped its keys", lambda: not small.status()["holds_all_keys"])
+        require(query.result().status != 404, "a blocking query has lost the key")
+    observe(3, require_files)
+    large.kill()
+    other.kill()
+    for request in [
+        ("GET", "/v1/kv/marker?stale"),
+        ("GET", "/v1/session/list?stale"),
+        ("GET", "/v1/snapshot?stale"),
+        ("PUT", "/v1/txn?stale", [{"KV": {"Verb": "get-tree", "Key": "marker"}}]),
+        etcd("kv/range", key=encode("marker"), serializable=True),
+        etcd("maintenance/hashkv"),
+    ]:
+        response = small.call(*request)
+        require(response.status >= 500, f"{request[1]} is answered without the keys: {response}")
+    require(small.must("GET", "/v1/catalog/service/web?stale").json(), "a lookup finds no instance")
+    require(socket.inet_aton("192.0.2.1") in resolve(small, "web.service.consul"), "DNS finds no instance")
+    require_files()
 
 
 def check_reads_through_edge(cluster):

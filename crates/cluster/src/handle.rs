@@ -277,7 +277,11 @@ impl Cluster {
     pub async fn read_history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
         match self.backend_slot.edge() {
             Some(edge) => history::read(&edge, query).await,
-            None => Ok(self.snapshot().read_history(query)),
+            None => {
+                let state = self.snapshot();
+                ReadError::require_all_keys(&state)?;
+                Ok(state.read_history(query))
+            }
         }
     }
 

@@ -43,8 +43,15 @@ async fn elect_after_silence(core: &Core, memory: &MemoryGuard, lease: Duration)
         if let Some(heard) = wait_for_contact(core, silent_since, turn).await {
             (silent_since, round) = (heard, 0);
         } else if round < ROUNDS {
+            // As the leader, a server that waits for memory would apply what may kill it. So it takes
+            // only its last turn.
+            let may_lead = if round + 1 < ROUNDS {
+                memory.stopped_since().is_none()
+            } else {
+                !memory.is_stalled()
+            };
             // Starts with a pre-vote. Voters reject it while they hear a leader.
-            if !memory.is_stalled() && core.trigger().elect(true).await.is_err() {
+            if may_lead && core.trigger().elect(true).await.is_err() {
                 return;
             }
             round += 1;
@@ -86,7 +93,7 @@ async fn elect_after_exits(
             if leader_contact(core) > Some(exit.last_contact) {
                 break;
             }
-            if !memory.is_stalled() && core.trigger().elect(true).await.is_err() {
+            if memory.stopped_since().is_none() && core.trigger().elect(true).await.is_err() {
                 return;
             }
         }

@@ -3,8 +3,9 @@
 //! The quota follows the majority, or an operator's setting, so any server may be sent more than it
 //! can hold. Were it killed, it would replay the same log and be killed again. Instead it *stalls*:
 //!
-//! * Its state machine skips entries, and the replica keeps its last state, without a staged restore.
-//!   If it stalls at its start, that state is empty: a part of the log would revive revoked tokens and old values.
+//! * Its state machine skips entries. The replica keeps its last catalog as a view, and frees the keys:
+//!   forwarding its clients' requests takes memory too. If it stalls at its start, the replica is empty,
+//!   because a part of the log would revive revoked tokens and old instances.
 //! * It refuses further entries, starts no election and takes no snapshot. It still votes, and its
 //!   log keeps all that it has acknowledged, so nothing is lost.
 //! * Its own apps stay in discovery, through a view that `cluster` replicates from the leader.
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use remora_lifecycle::memory::{self, Pressure, ServerMemory};
+use remora_model::NodeId;
 use remora_state::{Command, Decoder, KEY_DELETION, SnapshotScope, State};
 
 use crate::network::messages::SnapshotId;
@@ -54,6 +56,12 @@ impl MemoryGuard {
 
     pub(crate) fn follow_status(&self, status: StatusWatch) {
         self.status.get_or_init(|| status);
+    }
+
+    /// Returns this server's id, if it has started and neither leads nor is about to.
+    pub(crate) fn follower(&self) -> Option<NodeId> {
+        let status = self.status.get()?.get();
+        matches!(status.role, Role::Follower | Role::Learner).then_some(status.id)
     }
 
     /// Returns since when the server has stalled, or waits.
@@ -118,16 +126,20 @@ impl MemoryGuard {
         usage.live() <= room && state.can_hold_staged(room, command.reads_staged())
     }
 
-    /// Waits until the clients leave room for the command that ends a restore, which takes `bytes`.
+    /// Returns whether this server must wait before the next entry, because the rest of a restore takes
+    /// `bytes`, for which its clients have left no room.
     ///
-    /// All servers are asked before a restore is committed, but one that was paused or unreachable may
-    /// have many clients. They leave, because a server that waits is not ready and ends its watches.
-    /// A leader does not wait, or nobody would serve them, and a starting server has none.
-    pub(crate) async fn until_room_for(&self, bytes: u64) {
+    /// A restore is refused unless the servers have room, but one that is smaller, paused or unreachable
+    /// is not asked. A leader does not wait, or nobody would serve, and a starting server has no clients.
+    pub(crate) fn must_wait_for(&self, bytes: u64) -> bool {
         let is_led = |it: &StatusWatch| !matches!(it.get().role, Role::Leader | Role::Stopped);
-        while self.status.get().is_some_and(is_led)
+        self.status.get().is_some_and(is_led)
             && !memory::budget().stays_below(Pressure::Critical, bytes as usize)
-        {
+    }
+
+    /// The clients leave, because a server that waits is not ready, and ends its watches.
+    pub(crate) async fn until_room_for(&self, bytes: u64) {
+        while self.must_wait_for(bytes) {
             if self.stopped_since().is_none() {
                 tracing::warn!("this server applies a restore only once it has fewer clients");
                 *self.waiting_since.lock() = Some(Instant::now());

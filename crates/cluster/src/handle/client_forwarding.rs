@@ -47,6 +47,8 @@ impl Cluster {
     pub fn may_forward(&self) -> bool {
         self.backend_slot.with_backend(|backend| backend.edge().is_some()).unwrap_or(true)
             || self.has_deputy()
+            // A server that has dropped its keys may have no deputy, and must not answer without them.
+            || self.replica.snapshot().view().is_some()
     }
 
     /// Returns whether this is a server that has stopped applying the log, while another one works.

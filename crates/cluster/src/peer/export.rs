@@ -114,6 +114,7 @@ impl ScanLimiter {
         state: Arc<State>,
         revision: Revision,
     ) -> Result<KeyHash, ExportError> {
+        ReadError::require_all_keys(&state)?;
         let hash = self.run(state, move |state| state.key_hash(revision)).await?;
         Ok(hash.map_err(CommandRejected::from)?)
     }
@@ -130,6 +131,7 @@ impl ScanLimiter {
         let size = data().usage().total();
         let memory = memory::budget().backups.acquire(size).await;
         let state = Arc::new(data());
+        ReadError::require_all_keys(&state)?;
         // The length is sent first, so the backup is written twice. The first time, its bytes are
         // only counted.
         let len = self.run(state.clone(), measure).await? + sealed_authority.len() as u64;

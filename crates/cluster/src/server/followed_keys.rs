@@ -1,6 +1,7 @@
 //! Answers the long poll in which an edge with policies asks for keys.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
@@ -8,7 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use remora_model::{KeyRange, NodeId};
 use remora_replica::{Replica, Watch};
 use remora_rpc::NotHandled;
-use remora_state::{KeyDiff, KnownKeys, Topic};
+use remora_state::{KeyDiff, KnownKeys, State, Topic};
 
 use super::Server;
 use crate::peer::messages::FollowedKeys;
@@ -34,7 +35,7 @@ pub async fn next_key_diff(
     let deadline = Instant::now() + LONG_POLL;
     loop {
         let is_over = Instant::now() >= deadline;
-        let state = replica.snapshot();
+        let state = with_keys(replica)?;
         let diff = state.key_diff(edge, &known);
         let revision = *surveyed.borrow_and_update();
         let is_surveyed = known.revision() < revision && revision <= state.revision();
@@ -64,7 +65,7 @@ pub async fn changed_keys(
     let deadline = Instant::now() + LONG_POLL;
     loop {
         let is_over = Instant::now() >= deadline;
-        let state = replica.snapshot();
+        let state = with_keys(replica)?;
         let (index, keys) = (state.applied().index, state.readable_keys(edge, asked));
         drop(state);
         if keys.checksum() != held {
@@ -75,6 +76,12 @@ pub async fn changed_keys(
         }
         let _ = timeout_at(deadline, watch.changed()).await;
     }
+}
+
+/// Returns the state, unless this server has dropped its keys. The edge would take them for deleted.
+fn with_keys(replica: &Replica) -> Result<Arc<State>, NotHandled> {
+    let state = Some(replica.snapshot()).filter(|state| state.holds_all_keys());
+    state.ok_or_else(|| NotHandled("this server lacks the memory for the keys".to_owned()))
 }
 
 /// Waits for the log index `seen`. The edge may have had its changes and its keys from agents that

@@ -57,7 +57,8 @@ impl Server {
             }
             PeerRequest::ReadHistory { query, seen } => {
                 let reached = timeout(HISTORY_CATCH_UP, self.replica.wait_for(seen)).await;
-                reached.ok().map(|()| self.replica.snapshot().read_history(&query)).into()
+                let state = reached.ok().map(|()| self.replica.snapshot());
+                state.filter(|it| it.holds_all_keys()).map(|it| it.read_history(&query)).into()
             }
             PeerRequest::CheckPermissions { permissions, reach } => {
                 let verdicts = self.check_permissions(&permissions, reach).await;

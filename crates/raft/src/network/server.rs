@@ -152,7 +152,9 @@ impl RaftService {
             }
             // Boxed, so that appends don't carry the memory of this future.
             Request::Chunk(chunk) => Box::pin(self.chunk(chunk)).await,
-            Request::Transfer(_) if self.memory.is_stalled() => Err(RequestError::MemoryFull),
+            Request::Transfer(_) if self.memory.stopped_since().is_some() => {
+                Err(RequestError::MemoryFull)
+            }
             Request::Transfer(transfer) => {
                 let reply = self.core.handle_transfer_leader(transfer.into()).await;
                 Ok(Response::Transfer(reply.map_err(stopped)?.into()))

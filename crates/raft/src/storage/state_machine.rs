@@ -12,7 +12,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
 use remora_replica::Writer;
-use remora_state::{Effect, SnapshotScope, Staging, State};
+use remora_state::{Effect, Extent, SnapshotScope, Staging, State};
 use remora_telemetry::{Metrics, short_times};
 
 use super::log_store::LogStore;
@@ -149,11 +149,16 @@ impl StateMachine {
     /// Stops applying until a snapshot is installed, and frees what only further entries would need.
     pub fn stall(&mut self) {
         self.memory.stall();
-        if self.is_replaying {
-            self.writer.install(State::new(SnapshotScope::Server));
-        } else if self.writer.state().staging().is_some() {
-            self.writer.install(self.writer.state().without_staging());
-        }
+        let state = self.writer.state();
+        let as_view = |id| state.without_staging().without_keys().into_view(id, Extent::Catalog);
+        // A leader still judges the heartbeats of leases and sessions, so it must keep those.
+        let rest = match self.memory.follower().and_then(as_view) {
+            _ if self.is_replaying => State::new(SnapshotScope::Server),
+            Some(view) => view,
+            None if state.staging().is_some() => state.without_staging(),
+            None => return,
+        };
+        self.writer.install(rest);
     }
 
     /// Advances the position of a stalled server. A proposer learns that the outcome is unknown.
@@ -190,10 +195,11 @@ impl StateMachine {
                     self.stall();
                     return Ok(self.skip_entry(entry));
                 }
-                if proposal.command.reads_staged() {
+                if let Some(pending) = self.writer.state().staging().map(Staging::pending)
+                    && self.memory.must_wait_for(pending)
+                {
                     // The budget then keeps new clients from the memory that the restore has announced.
                     self.writer.publish();
-                    let pending = self.writer.state().staging().map_or(0, Staging::pending);
                     self.memory.until_room_for(pending).await;
                 }
                 let outcome = self.writer.apply(at, &proposal);
