@@ -14,7 +14,7 @@ from functools import partial
 
 from harness.wait import Failure, require
 
-from .cluster import run, wait_until
+from .cluster import observe, run, wait_until
 from .memory_data_limit import check_changing_sizes, check_repeated_restores
 from .memory_limit import (
     AMPLE,
@@ -200,22 +200,40 @@ def check_connections(cluster, head_size):
     require_reads(agent)
 
 
+def frame(kind, stream, payload, flags=0):
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+
+HTTP2_START = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, b"")
+
+
+def check_watch_streams(cluster):
+    """Many clients open their streams at once, as after a failover, which no sample of the memory sees in time."""
+    server = cluster.start_server()
+    # POST, http, the authority, the path and the content type.
+    head = b"\x83\x86\x01\x01a\x04\x19/etcdserverpb.Watch/Watch\x0f\x10\x10application/grpc"
+    watch_of_k = b"\0\0\0\0\x05\x0a\x03\x0a\x01k"
+    streams = b"".join(frame(1, it, head, flags=4) + frame(0, it, watch_of_k) for it in range(1, 200, 2))
+    with contextlib.ExitStack() as stack:
+        for _ in range(250):
+            stack.enter_context(contextlib.closing(Connection(server))).socket.sendall(HTTP2_START + streams)
+        wait_until("streams are refused", lambda: "too many connections or streams" in server.log())
+        observe(3, server.require_running)
+    require_reads(server)
+
+
 def check_http2_heads(cluster):
     """Each client sends most of a header of 60,000 bytes."""
     raise_descriptor_limit()
     server = cluster.start_server()
     replace_keys(server)
 
-    def frame(kind, stream, payload):
-        return len(payload).to_bytes(3) + bytes([kind, 0]) + stream.to_bytes(4) + payload
-
-    start = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, b"")
     head = frame(1, 1, b"\x00\x01a\x7f\xe1\xd3\x03") + frame(9, 1, b"a" * 14_990) * 4
     with contextlib.ExitStack() as stack:
         for _ in range(2000):
             client = stack.enter_context(contextlib.closing(Connection(server))).socket
             with contextlib.suppress(ConnectionError):
-                client.sendall(start + head)
+                client.sendall(HTTP2_START + head)
         wait_until("the server refuses them", lambda: "large HTTP headers" in server.log())
     require_reads(server)
 
@@ -488,6 +506,7 @@ def cells():
         "overload/restores/paused-peer": (check_restore_at_paused_server,),
         "overload/forwarded-reads": (check_reads_through_edge,),
         "overload/large-event": (check_large_event,),
+        "overload/watch-streams": (check_watch_streams,),
         "overload/commands": (check_commands_beside_server,),
         "overload/etcd-file": (check_etcd_file_beside_server,),
         "overload/full-relay": (check_restore_at_full_relay,),

@@ -190,7 +190,7 @@ def check_update_of_small_server(cluster):
 
 def stall_forwarded_reads(agent):
     """Clients that do not read must leave room for small requests, and all must work once they have left."""
-    path = "/v1/kv/k/{}/0".format
+    path = "/v1/kv/k/{}/0?raw".format
     for _ in range(2):
         with contextlib.ExitStack() as stack:
             statuses = collections.Counter()

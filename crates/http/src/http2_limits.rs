@@ -8,7 +8,7 @@
 //!   client may have cancelled all of its calls.
 //! * It counts the streams that it has reset itself, which includes late frames of cancelled ones.
 
-use remora_lifecycle::memory;
+use remora_lifecycle::memory::{self, Class};
 use remora_model::limits::{self, HTTP2_STREAMS};
 
 /// What h2 charges for an unread DATA frame without a payload.
@@ -35,7 +35,7 @@ impl Http2Limits {
         header_bytes: limits::HTTP_HEADERS as u32,
     };
 
-    /// Both ends of an edge's tunnel to a server. The windows of all streams fit into that of the
+    /// An edge's tunnel to a server. The windows of all streams fit into that of the
     /// connection, so stalled clients cannot use it up.
     pub const TUNNEL: Http2Limits = Http2Limits {
         stream_window: limits::TUNNEL_STREAM_WINDOW,
@@ -54,6 +54,15 @@ impl Http2Limits {
     /// An instance of an upstream.
     pub const PROXY_INSTANCE: Http2Limits =
         Http2Limits { header_bytes: limits::PROXY_HTTP2_HEADERS, ..Http2Limits::PROXY_CLIENT };
+
+    /// Returns the edge's end of a tunnel. A server can fill all windows before any response is read, as
+    /// when thousands of blocking queries wake, so together they must fit into the memory for streams.
+    /// Stalled clients do not hold them: responses are read ahead, and events are given up.
+    pub(crate) fn tunnel_client() -> Http2Limits {
+        let memory = u32::try_from(Class::Streams.pool().max()).unwrap_or(u32::MAX);
+        let connection_window = Http2Limits::TUNNEL.connection_window.min(memory);
+        Http2Limits { connection_window, ..Http2Limits::TUNNEL }
+    }
 
     /// Returns a budget for unread frames that only flow control and the agent's memory limit. A frame
     /// costs about what h2 charges, and a closed connection is better than a killed agent. hyper cannot

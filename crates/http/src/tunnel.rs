@@ -87,7 +87,7 @@ impl TunnelSender {
     /// Both futures are boxed, so that the client of h2 is compiled here, and not by each caller.
     pub fn open(stream: Connection) -> BoxFuture<'static, hyper::Result<Opened>> {
         let (executor, tasks) = mpsc::unbounded();
-        let mut http2 = Http2Limits::TUNNEL.hyper_client(DriverExecutor(executor));
+        let mut http2 = Http2Limits::tunnel_client().hyper_client(DriverExecutor(executor));
         http2
             .timer(TokioTimer::new())
             .keep_alive_interval(PING)

@@ -24,10 +24,10 @@ pub use copies::{Copies, CopyPermit};
 pub use pressure::Pressure;
 pub use shares::ServerMemory;
 
-/// The memory of an idle connection with its buffers, of an HTTP/2 stream beside its headers, of a
+/// The memory of an idle connection with its buffers, of an HTTP/2 stream with its handler, of a
 /// blocking query, and of an etcd watch beside its keys.
 pub const CONNECTION: usize = 32 * 1024;
-pub const STREAM: usize = 4 * 1024;
+pub const STREAM: usize = 12 * 1024;
 pub const WAITER: usize = 2 * 1024;
 pub const WATCH: usize = 1024;
 /// How often a request is copied on its way into the log.
