@@ -211,12 +211,13 @@ def check_watch_streams(cluster):
     """Many clients open their streams at once, as after a failover, which no sample of the memory sees in time."""
     server = cluster.start_server()
     # POST, http, the authority, the path and the content type.
-    head = b"\x83\x86\x01\x01a\x04\x19/etcdserverpb.Watch/Watch\x0f\x10\x10application/grpc"
+    head = b"\x83\x86\x01\x09localhost\x04\x19/etcdserverpb.Watch/Watch\x0f\x10\x10application/grpc"
     watch_of_k = b"\0\0\0\0\x05\x0a\x03\x0a\x01k"
-    streams = b"".join(frame(1, it, head, flags=4) + frame(0, it, watch_of_k) for it in range(1, 200, 2))
+    streams = frame(4, 0, b"", flags=1) + b"".join(frame(1, it, head, flags=4) + frame(0, it, watch_of_k) for it in range(1, 200, 2))
     with contextlib.ExitStack() as stack:
         for _ in range(250):
-            stack.enter_context(contextlib.closing(Connection(server))).socket.sendall(HTTP2_START + streams)
+            client = stack.enter_context(contextlib.closing(Connection(server)))
+            client.socket.sendall(HTTP2_START + streams)
         wait_until("streams are refused", lambda: "too many connections or streams" in server.log())
         observe(3, server.require_running)
     require_reads(server)

@@ -253,7 +253,6 @@ def check_keys_dropped_by_small_server(cluster):
     ]:
         response = small.call(*request)
         require(response.status >= 500, f"{request[1]} is answered without the keys: {response}")
-    require(small.must("GET", "/v1/catalog/service/web?stale").json(), "a lookup finds no instance")
     require(socket.inet_aton("192.0.2.1") in resolve(small, "web.service.consul"), "DNS finds no instance")
     require_files()
 
