@@ -43,6 +43,7 @@ from .memory_overload import (
     check_parallel_reads,
     check_reads_through_edge,
     check_reads_through_small_server,
+    check_transactions_at_follower,
     check_update_of_small_server,
 )
 from .memory_quota import (
@@ -508,6 +509,7 @@ def cells():
         "overload/forwarded-reads": (check_reads_through_edge,),
         "overload/large-event": (check_large_event,),
         "overload/watch-streams": (check_watch_streams,),
+        "overload/follower-transactions": (check_transactions_at_follower,),
         "overload/commands": (check_commands_beside_server,),
         "overload/etcd-file": (check_etcd_file_beside_server,),
         "overload/full-relay": (check_restore_at_full_relay,),

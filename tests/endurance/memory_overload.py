@@ -106,6 +106,24 @@ def check_parallel_reads(cluster, api, shape, cores, memory=SERVER):
     wait_until("a single read succeeds", lambda: READERS_BY_API[api](server, "k") == 200)
 
 
+def check_transactions_at_follower(cluster):
+    """The leader sends each result to the follower. Alone, none of them is large enough for a reservation."""
+    leader, follower, _ = start_three(cluster, 3 * [SERVER])
+    leader.must("PUT", "/v1/kv/large", bytes(500 * KIB))
+    operations = [{"KV": {"Verb": "get", "Key": "large"}}, {"KV": {"Verb": "set", "Key": "marker"}}]
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(contextlib.closing(Connection(follower))) for _ in range(600)]
+        for client in clients:
+            client.send("PUT", "/v1/txn", json.dumps(operations).encode())
+        for client in clients:
+            # A response that waits too long for its reader is cut off.
+            with contextlib.suppress(ConnectionError):
+                client.socket.recv(1)
+    for server in cluster.servers:
+        server.require_running()
+    follower.wait_writable()
+
+
 def check_catalog_reads(cluster, cores):
     """One service has so many instances that the rows of a response take more than its JSON."""
     server = start_with_cores(cluster, cores)
@@ -241,8 +259,8 @@ def check_keys_dropped_by_small_server(cluster):
         wait_until("it has dropped its keys", lambda: not small.status()["holds_all_keys"])
         require(query.result().status != 404, "a blocking query has lost the key")
     observe(3, require_files)
-    large.kill()
-    other.kill()
+    large.stop()
+    other.stop()
     for request in [
         ("GET", "/v1/kv/marker?stale"),
         ("GET", "/v1/session/list?stale"),

@@ -3,3 +3,4 @@
 pub mod authorizer;
 pub mod export_server;
 pub mod handler;
+mod large_answers;

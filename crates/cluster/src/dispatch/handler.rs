@@ -17,6 +17,7 @@ use remora_state::Command;
 
 use super::authorizer::RequestAuthorizer;
 use super::export_server::export_service;
+use super::large_answers;
 use crate::backend::{Backend, BackendSlot, Phase};
 use crate::edge::relay::Relay;
 use crate::peer::export::ScanLimiter;
@@ -191,7 +192,7 @@ impl PeerService {
                 {
                     member_role.replica().feed().set_awaited(caller, index);
                 }
-                Ok(messages::encode(&response))
+                Ok(large_answers::encode(&response).await)
             }
             .boxed(),
             (None, PeerRequest::Hello(_)) => {
