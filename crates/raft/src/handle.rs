@@ -117,6 +117,7 @@ impl PreparedRaft {
             sizes: config.sizes,
             disk_full: metrics.gauge("raft_disk_full", "1 while the disk has no room for more log"),
             replica: replica.clone(),
+            memory: memory.clone(),
             disk: opened.disk.clone(),
             dir: config.dir.clone(),
             disk_usage: disk_usage.clone(),

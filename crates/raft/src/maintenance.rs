@@ -15,6 +15,7 @@ use remora_replica::Replica;
 
 use super::config::LogSizes;
 use super::handle::Core;
+use super::memory_guard::MemoryGuard;
 use super::snapshot_check;
 use super::status::Role;
 use super::status_watch::StatusWatch;
@@ -39,6 +40,7 @@ pub(super) struct Maintenance {
     /// 1 while the disk has no room for the next segment.
     pub(super) disk_full: Gauge,
     pub(super) replica: Replica,
+    pub(super) memory: Arc<MemoryGuard>,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     /// The last measurement.
@@ -78,7 +80,9 @@ impl Maintenance {
             self.disk_full.set(i64::from(self.pressure.is_short()));
             let retention = self.measure(&mut progress).await;
             self.pressure.reserve(retention.next_snapshot());
+            // A state machine that waits for memory would hold up this task.
             if Instant::now() >= resume_at
+                && self.memory.stopped_since().is_none()
                 && (retention.is_snapshot_due()
                     || snapshot_check::is_damaged(&self.store, &mut verified_at).await)
             {

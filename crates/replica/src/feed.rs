@@ -158,11 +158,19 @@ pub struct Feed {
 }
 
 impl Feed {
-    pub(super) fn push(&self, published: Vec<Arc<Published>>) {
+    /// `has_keys` is false for a state that gets only the entries of [`Feed::catalog_after`].
+    pub(super) fn push(&self, published: Vec<Arc<Published>>, has_keys: bool) {
         let Some(last) = published.last().map(|entry| entry.changes.applied) else { return };
         let mut ring = self.ring.lock();
         for entry in published {
-            debug_assert!(ring.end() <= entry.changes.applied, "`after` searches by position");
+            // `after` searches by position, and receivers take a gap for a damaged stream.
+            debug_assert!(
+                ring.entries.back().is_none_or(|last| {
+                    !has_keys || last.changes.applied.index + 1 == entry.changes.applied.index
+                }),
+                "the feed has a gap before {:?}",
+                entry.changes.applied
+            );
             ring.weight += entry.weight();
             ring.entries.push_back(entry);
         }

@@ -359,7 +359,7 @@ impl Writer {
         let _publishing = self.shared.publishing.lock();
         let before = self.shared.root.swap(state.clone()).revision();
         if self.feed_enabled {
-            self.shared.feed.push(entries);
+            self.shared.feed.push(entries, state.holds_all_keys());
         }
         self.shared.views.advance(&state);
         self.shared.applied.send_replace(self.state.applied());

@@ -167,9 +167,11 @@ impl CatalogBypass {
 async fn until_over(sources: &Sources, bypass: &Replica, source: SocketAddr) {
     loop {
         // In a busy cluster the bypass is always a little ahead, so the goal is its last position.
-        let earlier = bypass.snapshot();
+        // A bypass that has just begun has no such position yet.
+        let earlier =
+            Some(bypass.snapshot()).filter(|it| it.is_ahead_of(&sources.replica.snapshot()));
         sleep(CHECK_INTERVAL).await;
-        let goal = if earlier.is_bootstrapped() { earlier } else { bypass.snapshot() };
+        let goal = earlier.unwrap_or_else(|| bypass.snapshot());
         let upstream = sources.selector.upstream.borrow();
         let Some(current) = upstream.as_ref().filter(|current| current.addr == source) else {
             return;

@@ -105,7 +105,7 @@ async fn a_large_catalog_is_continued_although_the_keys_have_overrun_the_feed() 
         register(&server, "db").await;
         propose(vec![CatalogOp::RemoveNode(Folded::new(&names[0]))]).await;
         let position = server.cluster.snapshot().applied();
-        put_large_keys(&server, 3 * KEYS).await;
+        put_large_keys(&server, 4 * KEYS).await;
         assert!(matches!(server.cluster.replica.feed().after(position, 0), Fetch::Snapshot));
         register(&server, "web").await;
         sleep(Duration::from_secs(4)).await;
