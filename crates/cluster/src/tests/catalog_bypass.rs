@@ -10,6 +10,7 @@ use remora_state::{CatalogOp, Command, Extent, Outcome, Topic};
 
 use super::edge_policies::{self, POLICY, edge_with, set_rules};
 use super::extents::{node_with, put_large_keys, register};
+use super::network::TestNetwork;
 use super::world::{Agent, World, until};
 use crate::{CatalogAge, Config};
 
@@ -31,6 +32,27 @@ async fn start(config: Config) -> Agent {
     agent
 }
 
+/// Returns an edge, and its relay if it has one. The link from the server is slow once they have synced.
+async fn start_on_slow_link(
+    world: &World,
+    network: &TestNetwork,
+    server: &Agent,
+    has_relay: bool,
+    max_extent: Extent,
+) -> (Agent, Option<Agent>) {
+    let mut relay = None;
+    if has_relay {
+        relay = Some(start(world.relay("r1", &[server.addr()])).await);
+    }
+    let join = [relay.as_ref().unwrap_or(server).addr()];
+    let edge = start(Config { max_extent, ..world.edge("e1", &join) }).await;
+    if has_relay {
+        network.block("e1", server.name());
+    }
+    network.throttle(server.name(), if has_relay { "r1" } else { "e1" }, SLOW);
+    (edge, relay)
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_catalog_overtakes_the_keys_on_a_slow_link() {
     for (has_relay, max_extent) in
@@ -38,16 +60,8 @@ async fn the_catalog_overtakes_the_keys_on_a_slow_link() {
     {
         let (world, network) = World::with_test_network();
         let server = world.servers(1).await.remove(0);
-        let mut relays = Vec::new();
-        if has_relay {
-            relays.push(start(world.relay("r1", &[server.addr()])).await);
-        }
-        let join = [relays.first().unwrap_or(&server).addr()];
-        let edge = start(Config { max_extent, ..world.edge("e1", &join) }).await;
-        if has_relay {
-            network.block("e1", server.name());
-        }
-        network.throttle(server.name(), if has_relay { "r1" } else { "e1" }, SLOW);
+        let (edge, _relay) =
+            start_on_slow_link(&world, &network, &server, has_relay, max_extent).await;
 
         put_large_keys(&server, KEYS).await;
         register(&server, "db").await;
@@ -90,16 +104,8 @@ async fn a_large_catalog_is_continued_although_the_keys_have_overrun_the_feed() 
         for names in names.chunks(50) {
             propose(names.iter().flat_map(|name| node_with(name, name, None)).collect()).await;
         }
-        let mut relays = Vec::new();
-        if has_relay {
-            relays.push(start(world.relay("r1", &[server.addr()])).await);
-        }
-        let join = [relays.first().unwrap_or(&server).addr()];
-        let edge = start(Config { max_extent, ..world.edge("e1", &join) }).await;
-        if has_relay {
-            network.block("e1", server.name());
-        }
-        network.throttle(server.name(), if has_relay { "r1" } else { "e1" }, SLOW);
+        let (edge, _relay) =
+            start_on_slow_link(&world, &network, &server, has_relay, max_extent).await;
 
         put_large_keys(&server, KEYS).await;
         register(&server, "db").await;
