@@ -12,7 +12,6 @@ use remora_state::{Command, KeyHash, Outcome, State};
 use super::{Cluster, Consistency};
 use crate::edge::export_client;
 use crate::membership::login::AuthenticatedCaller;
-use crate::peer::error::ReadError;
 use crate::peer::export::{Backup, ExportError, ExportKind, Request};
 use crate::server::leader::admin::AdminError;
 
@@ -23,7 +22,6 @@ impl Cluster {
         state: Arc<State>,
         work: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Result<T, ExportError> {
-        ReadError::require_all_keys(&state)?;
         self.peer_service.scans.run(state, work).await
     }
 
