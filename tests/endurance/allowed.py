@@ -16,11 +16,6 @@ ALLOWED = [
         "A stopping agent cannot tell this call from a new one, and would never end if it accepted those.",
     ),
     (
-        "apps/start/slow-link/restore-large-catalog",
-        "the catalog has waited for the keys",
-        "The edge holds its old state and receives the restored one. It has no room for a third copy of the catalog.",
-    ),
-    (
         "defaults/commands/acl-enable/plain",
         "any user gets the management token",
         "Whoever calls `acl bootstrap` first could also have enabled the ACLs of the open cluster.",

@@ -58,14 +58,14 @@ def late_vpn():
         server.wait_passing()
 
 
-def put_large_keys(server):
-    """They take over half a minute on the link of `slow_down`."""
-    for number in range(16):
+def put_large_keys(server, megabits=1):
+    """They take over half a minute on a link of that rate."""
+    for number in range(16 * megabits):
         server.must("PUT", f"/v1/kv/large/{number}", os.urandom(256 * 1024))
 
 
-def slow_down(link):
-    run("tc", "qdisc", "add", "dev", link, "root", "tbf", "rate", "1mbit", "burst", "16k", "latency", "100ms")
+def slow_down(link, megabits=1):
+    run("tc", "qdisc", "add", "dev", link, "root", "tbf", "rate", f"{megabits}mbit", "burst", "16k", "latency", "100ms")
 
 
 def fill_catalog(server):
@@ -77,6 +77,8 @@ def fill_catalog(server):
 
 def deploy_beside_large_writes(has_large_catalog=False, is_restore=False):
     """Calls, files and lookups follow an instance to its new port, while earlier keys are still on their way."""
+    # A restored catalog has to cross the link too, so it can overtake only keys that are larger.
+    megabits = 5 if has_large_catalog and is_restore else 1
     with Cluster() as cluster:
         site = Site(cluster, "edge")
         site.start_servers(1, {})
@@ -95,7 +97,7 @@ def deploy_beside_large_writes(has_large_catalog=False, is_restore=False):
                 return connection.getresponse().status == 200
 
         def has_keys():
-            return edge.call("GET", "/v1/kv/large/15?stale").status == 200
+            return edge.call("GET", f"/v1/kv/large/{16 * megabits - 1}?stale").status == 200
 
         if has_large_catalog:
             edge.config["limits"] = {"memory": "128MiB"}
@@ -104,18 +106,18 @@ def deploy_beside_large_writes(has_large_catalog=False, is_restore=False):
         edge.start().wait_ready()
         require(not is_served(), "the old instance answers")
         if is_restore:
-            put_large_keys(server)
+            put_large_keys(server, megabits)
             backup = server.must("GET", "/v1/snapshot").body
             server.must("DELETE", "/v1/kv/large/?recurse")
             edge.must("GET", "/v1/catalog/nodes?consistent")
-        slow_down("host1")
+        slow_down("host1", megabits)
         if is_restore:
             server.must("PUT", "/v1/snapshot", backup)
         else:
             put_large_keys(server)
         # The server's own API stands in for the app.
         deploy(HTTP_PORT)
-        wait_until("calls reach the new instance", is_served, seconds=240)
+        wait_until("calls reach the new instance", is_served)
         wait_until("the file has the new instance", lambda: site.file.read_text().startswith(f"{HTTP_PORT} "))
         for mode in ("", "?stale"):
             found = edge.must("GET", f"/v1/health/service/web{mode}").json()

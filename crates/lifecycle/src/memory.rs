@@ -176,6 +176,8 @@ pub struct MemoryBudget {
     pub backups: Copies,
     pub edge_snapshots: Copies,
     pub view_snapshots: Copies,
+    /// A leader's large answers to the proposals of its peers.
+    pub answers: Copies,
     defragmentation: Mutex<Defragmentation>,
     /// The bytes of values that the state's writer is to copy next.
     relocation: AtomicUsize,
@@ -229,6 +231,7 @@ impl MemoryBudget {
             backups: copies(),
             edge_snapshots: copies(),
             view_snapshots: copies(),
+            answers: copies(),
             defragmentation: Mutex::default(),
             relocation: AtomicUsize::new(0),
         }
@@ -294,6 +297,13 @@ impl MemoryBudget {
     /// covers them all, and also the state, its copies, the caches and fragmentation.
     pub fn has_room_for(&self, bytes: usize) -> bool {
         self.stays_below(Pressure::Full, bytes + self.totals.pending.load(Relaxed))
+    }
+
+    /// Returns about the most for which [`MemoryBudget::has_room_for`] holds.
+    pub fn room(&self) -> usize {
+        self.sample();
+        let taken = self.resident() + self.totals.pending.load(Relaxed);
+        shares::PRESSURE_FULL.of(self.limit()).saturating_sub(taken)
     }
 
     /// Returns whether this much more memory would leave the agent below a pressure.
@@ -504,6 +514,7 @@ mod tests {
         assert!(budget.has_room_for(LIMIT / 2));
         budget.record_state(0, 0, LIMIT as u64 / 2);
         assert!(!budget.has_room_for(LIMIT / 2) && budget.has_room_for(LIMIT / 4));
+        assert!((LIMIT / 4..LIMIT / 2).contains(&budget.room()));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use remora_lifecycle::{Level, StatusBoard};
+use remora_lifecycle::{Level, StatusBoard, memory};
 use remora_model::Feature;
 use remora_replica::Replica;
 use remora_rpc::RpcChannel;
@@ -44,10 +44,6 @@ const SILENCE: Duration = Duration::from_secs(10);
 const ENCODING_RATIO: u64 = 4;
 /// A snapshot of this size is cheaper than a wait for one large frame, whose bytes count only at its end.
 const SMALL_SNAPSHOT: u64 = 1 << 20;
-
-/// A snapshot may take the room for the edge's data, divided by this. The main state may be held twice
-/// meanwhile, while its own snapshot arrives.
-const ROOM_DIVISOR: u64 = 4;
 
 /// The task that opens and closes the bypass.
 pub struct CatalogBypass {
@@ -109,13 +105,15 @@ impl CatalogBypass {
         has_base && main.supports(Feature::CatalogFeed)
     }
 
+    /// Returns the memory that a snapshot may take. The main stream may need as much for the catalog of
+    /// its own snapshot. If the keys of that no longer fit, it drops the old ones first.
     fn snapshot_room(&self) -> u64 {
-        self.applier.options.max_state / ROOM_DIVISOR
+        self.applier.options.max_state.min(memory::budget().room() as u64 / 2)
     }
 
     fn affords_snapshot(&self, source: &CurrentSource) -> bool {
         let catalog = self.sources.replica.snapshot().usage().without_keys();
-        catalog <= self.snapshot_room() && is_worth_a_snapshot(source, catalog)
+        is_worth_a_snapshot(source, catalog) && catalog <= self.snapshot_room()
     }
 
     async fn follow(&mut self, source: SocketAddr, anew: bool) -> Result<!, SourceError> {
