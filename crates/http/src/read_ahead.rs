@@ -14,8 +14,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
-use bytes::Bytes;
-use futures::stream::{self, BoxStream};
+use bytes::{Bytes, BytesMut};
+use futures::stream::{self, BoxStream, Fuse};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use remora_lifecycle::memory::{Class, Pool, Reservation};
@@ -25,6 +25,9 @@ use spool::{DiskBudget, Spool};
 
 static RESPONSES: LazyLock<Budget> = LazyLock::new(|| Budget::new(Class::Transfers));
 static BACKUPS: LazyLock<Budget> = LazyLock::new(|| Budget::new(Class::Backups));
+
+/// With the frame that completes it, a write takes no more than the buffers of a small response.
+const MIN_WRITE: usize = limits::RESPONSE_SMALL / 2;
 
 type Chunks<E> = BoxStream<'static, Result<Bytes, E>>;
 
@@ -67,9 +70,12 @@ impl<E: From<io::Error> + Send + 'static> ReadAhead<E> {
         Self::read_within(&BACKUPS, source).await
     }
 
-    async fn read_within(budget: &'static Budget, mut source: Chunks<E>) -> Result<Self, E> {
-        let mut buffered = Buffered::default();
-        while let Some(chunk) = source.try_next().await? {
+    async fn read_within(budget: &'static Budget, source: Chunks<E>) -> Result<Self, E> {
+        let (mut buffered, mut source) = (Buffered::default(), source.fuse());
+        while let Some(mut chunk) = source.try_next().await? {
+            if buffered.spool.is_some() {
+                chunk = fill_write(chunk, &mut source).await?;
+            }
             if let Err(error) = buffered.push(chunk.clone(), budget).await {
                 tracing::warn!(%error, "cannot buffer a large transfer: it fails if its server stops");
                 let rest = stream::iter([Ok(chunk)]).chain(source).boxed();
@@ -83,6 +89,20 @@ impl<E: From<io::Error> + Send + 'static> ReadAhead<E> {
     pub fn into_stream(self) -> Chunks<E> {
         self.buffered.into_stream().err_into().chain(stream::iter(self.rest).flatten()).boxed()
     }
+}
+
+/// Extends a chunk by the next ones, until it is worth a write.
+///
+/// An HTTP/2 sender fills each piece of the window that its receiver frees. If the receiver waited for
+/// the file after each frame, those pieces would only ever be split, down to a few bytes.
+async fn fill_write<E>(first: Bytes, source: &mut Fuse<Chunks<E>>) -> Result<Bytes, E> {
+    let mut joined = BytesMut::from(first);
+    while joined.len() < MIN_WRITE
+        && let Some(chunk) = source.try_next().await?
+    {
+        joined.extend_from_slice(&chunk);
+    }
+    Ok(joined.freeze())
 }
 
 impl Buffered {
@@ -122,6 +142,23 @@ mod tests {
     use super::*;
 
     const CHUNK: usize = limits::RESPONSE_SMALL;
+
+    #[tokio::test]
+    async fn tiny_chunks_reach_the_file_in_large_writes() {
+        let disk = DiskBudget::new(vec!["/var/tmp".into()], 10 * CHUNK as u64);
+        let budget = &*Box::leak(Box::new(Budget { memory: Pool::fixed(0), disk }));
+        let sent: Vec<Bytes> = (0..=255).cycle().take(CHUNK).map(|n| vec![n; 3].into()).collect();
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let source = stream::iter(sent.clone()).map(move |chunk| {
+            sender.send(budget.disk.used()).unwrap();
+            io::Result::Ok(chunk)
+        });
+        let read = ReadAhead::read_within(budget, source.boxed()).await.unwrap();
+        let sizes: std::collections::BTreeSet<_> = receiver.try_iter().collect();
+        assert!(sizes.len() <= 2 + 3 * CHUNK / MIN_WRITE, "{} writes", sizes.len());
+        let received: Vec<_> = read.into_stream().try_collect().await.unwrap();
+        assert!(received.concat() == sent.concat());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_is_buffered_in_memory_and_then_on_disk() {

@@ -47,6 +47,11 @@ impl DiskBudget {
         DiskBudget { directories, max, used: AtomicU64::new(0) }
     }
 
+    /// Returns the bytes of all its spools.
+    pub fn used(&self) -> u64 {
+        self.used.load(Ordering::Relaxed)
+    }
+
     /// Skips a tmpfs, whose files count against the agent's memory limit.
     fn create_file(&self) -> io::Result<File> {
         let mut files = self.directories.iter().flat_map(tempfile::tempfile_in);
@@ -80,7 +85,7 @@ impl Spool {
         let max = self.budget.max.min(disk.f_bavail.saturating_mul(disk.f_frsize));
         // The kernel kills a process that exceeds this limit.
         let max = max.min(getrlimit(Resource::Fsize).current.unwrap_or(max));
-        if self.budget.used.load(Ordering::Relaxed) + size > max {
+        if self.budget.used() + size > max {
             return Err(io::Error::other("the space for temporary files is used up"));
         }
         self.file.write_all_at(chunk, self.len.load(Ordering::Relaxed))?;
