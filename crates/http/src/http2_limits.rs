@@ -35,8 +35,8 @@ impl Http2Limits {
         header_bytes: limits::HTTP_HEADERS as u32,
     };
 
-    /// An edge's tunnel to a server. The windows of all streams fit into that of the
-    /// connection, so stalled clients cannot use it up.
+    /// The server's end of an edge's tunnel. The windows of all streams fit into that of the
+    /// connection, so stalled requests cannot use it up.
     pub const TUNNEL: Http2Limits = Http2Limits {
         stream_window: limits::TUNNEL_STREAM_WINDOW,
         connection_window: limits::TUNNEL_STREAM_WINDOW * HTTP2_STREAMS,

@@ -77,6 +77,7 @@ use remora_lifecycle::memory::{self, Class};
 use remora_model::limits;
 
 use crate::conn::timeouts::ConnectionTimer;
+use crate::grpc_framing::is_grpc;
 use crate::{GRPC_STATUS, Refusal};
 use backlog::Admission;
 pub(crate) use backlog::{Backlog, Backlogs};
@@ -207,8 +208,7 @@ fn refuse(head: &mut Parts) {
 
 /// Returns what a client gets in place of the response with this head, for which there is no memory.
 pub(crate) fn refusal(mut head: Parts) -> Response<axum::body::Body> {
-    let content_type = head.headers.get(CONTENT_TYPE);
-    if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+    if is_grpc(&head.headers) {
         // Without a message, gRPC has its status in the headers.
         head.headers.remove(CONTENT_LENGTH);
         head.headers.extend(resource_exhausted());

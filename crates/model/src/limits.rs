@@ -155,7 +155,7 @@ pub const HTTP2_STREAMS: u32 = 16 * 1024;
 /// may be unread: about 33,000.
 pub const HTTP2_API_WINDOW: u32 = 16 * 1024 * 1024;
 /// Flow-control window of a request that an edge forwards. The windows of all [`HTTP2_STREAMS`] fit
-/// into that of their connection, so stalled clients cannot use it up.
+/// into the largest that a connection can have.
 pub const TUNNEL_STREAM_WINDOW: u32 = i32::MAX as u32 / HTTP2_STREAMS;
 /// Maximum replaced connections of each kind on which an edge keeps forwarded requests open.
 pub const TUNNELS_DRAINING: usize = 3;

@@ -128,13 +128,16 @@ impl Changes {
 
     /// Returns the shared changes for a state from [`crate::State::without_keys`].
     pub fn without_keys(&self) -> Changes {
-        let rows = self.rows.iter().filter(|row| !row.is_of_keys() && !row.is_secret());
-        Changes { rows: rows.cloned().collect(), ..*self }
+        Changes { rows: self.rows_without_keys().cloned().collect(), ..*self }
     }
 
     /// Returns true if there is a row that [`Changes::without_keys`] keeps.
     pub fn concern_more_than_keys(&self) -> bool {
-        self.rows.iter().any(|row| !row.is_of_keys() && !row.is_secret())
+        self.rows_without_keys().next().is_some()
+    }
+
+    fn rows_without_keys(&self) -> impl Iterator<Item = &Change> {
+        self.rows.iter().filter(|row| !row.is_of_keys() && !row.is_secret())
     }
 
     /// Returns true if replicas are compared after this entry.

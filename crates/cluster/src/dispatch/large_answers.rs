@@ -3,12 +3,9 @@
 //! An outcome shares its rows with the state, but its encoding is a copy. One batch of the log may answer
 //! thousands of transactions that each read a large key. They cannot be refused any more, so they wait.
 
-use std::sync::LazyLock;
-
 use bytes::Bytes;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
-use remora_lifecycle::memory::Class;
+use remora_lifecycle::memory::{self, CopyPermit};
 use remora_model::limits;
 
 use crate::peer::messages::{self, PeerResponse};
@@ -16,16 +13,9 @@ use crate::peer::messages::{self, PeerResponse};
 /// An answer of up to this size never waits. All calls of a peer together then take 32 MiB.
 const SMALL: usize = limits::PEER_FRAME / limits::PEER_IN_FLIGHT;
 
-/// One permit for each [`SMALL`] bytes.
-static MEMORY: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(max_permits()));
-
-fn max_permits() -> usize {
-    Class::Proposals.pool().max() / SMALL
-}
-
 struct Unsent {
     bytes: Bytes,
-    _memory: Option<SemaphorePermit<'static>>,
+    _memory: CopyPermit,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -44,8 +34,6 @@ pub(super) async fn encode(response: &PeerResponse) -> Bytes {
         return messages::encode(response);
     }
     // A buffer that doubles as it grows may take twice its content.
-    let permits = u32::try_from((2 * len / SMALL).min(max_permits())).unwrap_or(u32::MAX);
-    // The semaphore is never closed.
-    let memory = MEMORY.acquire_many(permits).await.ok();
+    let memory = memory::budget().answers.acquire(2 * len as u64).await;
     Bytes::from_owner(Unsent { bytes: messages::encode(response), _memory: memory })
 }

@@ -234,7 +234,10 @@ impl StreamApplier {
 
     /// Creates the applier of a state beside the agent's main one, which nobody verifies.
     pub fn secondary(mut writer: Writer, options: RequestOptions, level: u32) -> StreamApplier {
-        writer.disable_feed();
+        // A relay continues the catalogs of its own edges from the feed of its bypass.
+        if !options.relay {
+            writer.disable_feed();
+        }
         writer.exclude_from_budget();
         StreamApplier::new(writer, options, level, ChecksumComparison::new(Counter::default()))
     }
@@ -291,19 +294,14 @@ impl StreamApplier {
     }
 
     /// Returns an applier for a second stream of the catalog (`edge/catalog_bypass.rs`).
-    pub fn for_bypass(&self, mut writer: Writer) -> StreamApplier {
+    pub fn for_bypass(&self, writer: Writer) -> StreamApplier {
         let options = RequestOptions {
             max_extent: Extent::Catalog,
             is_starting: false,
             is_bypass: true,
             ..self.options
         };
-        // A relay continues the catalogs of its own edges from the feed.
-        if !options.relay {
-            writer.disable_feed();
-        }
-        writer.exclude_from_budget();
-        StreamApplier::new(writer, options, self.level, ChecksumComparison::new(Counter::default()))
+        StreamApplier::secondary(writer, options, self.level)
     }
 
     /// Begins with the catalog of the agent's main state, so that a bypass needs no snapshot.
