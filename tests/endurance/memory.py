@@ -29,6 +29,7 @@ from .memory_load import (
     Connection,
     Mock,
     encode,
+    raise_descriptor_limit,
     random_text,
     require_clear,
     require_reads,
@@ -45,6 +46,7 @@ from .memory_overload import (
     check_reads_through_small_server,
     check_transactions_at_follower,
     check_update_of_small_server,
+    check_waiters_at_edge,
 )
 from .memory_quota import (
     VALUES,
@@ -94,12 +96,6 @@ CONNECTIONS = 32_768
 LINK_RESPONSE = 64 * MIB
 # A source considers once a minute whether an edge can hold more.
 REGROWTH_TIMEOUT = 150
-
-
-def raise_descriptor_limit():
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return hard
 
 
 class Pools:
@@ -507,6 +503,8 @@ def cells():
         "overload/restores/full-volumes": (check_restore_beside_full_volumes,),
         "overload/restores/paused-peer": (check_restore_at_paused_server,),
         "overload/forwarded-reads": (check_reads_through_edge,),
+        "overload/forwarded-queries": (check_waiters_at_edge, "consul"),
+        "overload/forwarded-watches": (check_waiters_at_edge, "etcd"),
         "overload/large-event": (check_large_event,),
         "overload/watch-streams": (check_watch_streams,),
         "overload/follower-transactions": (check_transactions_at_follower,),

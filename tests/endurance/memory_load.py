@@ -5,6 +5,7 @@ import contextlib
 import http.server
 import json
 import os
+import resource
 import socket
 import struct
 import threading
@@ -22,6 +23,12 @@ def encode(text):
 def random_text(length):
     """Returns base64 that compresses little. `length` is a multiple of 4."""
     return base64.b64encode(os.urandom(length // 4 * 3)).decode()
+
+
+def raise_descriptor_limit():
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    return hard
 
 
 class Connection:

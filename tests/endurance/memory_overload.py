@@ -15,8 +15,8 @@ from harness.wait import require
 
 from .cluster import DEADLINE, observe, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER, read_anonymous_memory
-from .memory_load import Connection, encode, random_text, require_reads, resolve
-from .memory_quota import ROWS, VALUES, count_rows, start_three
+from .memory_load import Connection, encode, raise_descriptor_limit, random_text, require_reads, resolve
+from .memory_quota import ROWS, VALUES, compact, count_rows, start_three
 from .memory_tables import (
     Filler,
     Table,
@@ -226,12 +226,18 @@ def stall_forwarded_reads(agent):
 
 
 def check_reads_through_small_server(cluster):
-    """It needs the memory of its keys for the responses that it forwards."""
+    """It needs the memory of its keys for the responses that it forwards, and gets them back once they fit."""
     large, _, small = start_three(cluster, [AMPLE, AMPLE, SERVER])
-    Filler(large, keys(1, 640 * KIB)).grow_unrefused(SERVER * 5 // 4)
+    filler = Filler(large, keys(1, 640 * KIB))
+    filler.grow_unrefused(SERVER * 5 // 4)
     wait_until("it is not ready", lambda: small.call("GET", READINESS).status == 503)
     wait_until("it frees its keys", lambda: read_anonymous_memory(small) < SERVER // 2)
     stall_forwarded_reads(small)
+    # Just under half of its memory remains, as the manual advises.
+    filler.shrink(0.62)
+    compact(large)
+    wait_until("it has its keys again", lambda: small.status()["holds_all_keys"])
+    require(count_rows(small.wait_ready()) == count_rows(large), "the small server has not caught up")
 
 
 def check_keys_dropped_by_small_server(cluster):
@@ -275,9 +281,35 @@ def check_keys_dropped_by_small_server(cluster):
     require_files()
 
 
-def check_reads_through_edge(cluster):
+def start_forwarding_edge(cluster):
     server = cluster.start_server(AMPLE)
     Filler(server, keys(1, 640 * KIB)).grow_unrefused(SERVER // 2)
     edge = cluster.start_sidecar().wait_ready()
     require(not edge.must("GET", "/status").json()["holds_all_keys"], "the edge would forward nothing")
-    stall_forwarded_reads(edge)
+    return server, edge
+
+
+def check_reads_through_edge(cluster):
+    stall_forwarded_reads(start_forwarding_edge(cluster)[1])
+
+
+def check_waiters_at_edge(cluster, api):
+    """One write answers all of them at once, and none of their clients reads."""
+    raise_descriptor_limit()
+    server, edge = start_forwarding_edge(cluster)
+    server.must("PUT", "/v1/kv/awaited", "")
+    index = server.must("GET", "/v1/kv/awaited").headers["x-consul-index"]
+    count, request = {
+        "consul": (4000, ("GET", f"/v1/kv/awaited?index={index}&wait=10m")),
+        "etcd": (600, etcd("watch", create_request={"key": encode("awaited"), "start_revision": int(index) + 1})),
+    }[api]
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(contextlib.closing(Connection(edge, 4 * KIB))) for _ in range(count)]
+        for client in clients:
+            client.send(*request)
+        wait_until("earlier requests have arrived", lambda: edge.must("GET", f"/v1/kv/awaited?index={index}&wait=1s"))
+        for _ in range(4):
+            server.must("PUT", "/v1/kv/awaited", bytes(400 * KIB))
+            observe(2, edge.require_running)
+        require_reads(edge)
+    wait_until("a large read succeeds", lambda: edge.must("GET", "/v1/kv/awaited?raw"))
