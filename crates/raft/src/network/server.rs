@@ -180,6 +180,12 @@ impl RaftService {
         }
         let has_entries = append.has_entries();
         if has_entries && self.memory.is_stalled() {
+            // It has kept its keys if it was the leader when it stalled.
+            if self.replica.snapshot().key_count() > 0 {
+                let shed =
+                    self.core.with_state_machine(|machine| Box::pin(async { machine.shed() }));
+                shed.await.map_err(stopped)?;
+            }
             return Err(RequestError::MemoryFull);
         }
         let request: AppendEntriesRequest<Types> = append.try_into()?;

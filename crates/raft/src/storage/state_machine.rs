@@ -149,6 +149,14 @@ impl StateMachine {
     /// Stops applying until a snapshot is installed, and frees what only further entries would need.
     pub fn stall(&mut self) {
         self.memory.stall();
+        self.shed();
+    }
+
+    /// Frees what a stalled server no longer needs in its present role.
+    pub fn shed(&mut self) {
+        if !self.memory.is_stalled() {
+            return;
+        }
         let state = self.writer.state();
         let as_view = |id| state.without_staging().without_keys().into_view(id, Extent::Catalog);
         // A leader still judges the heartbeats of leases and sessions, so it must keep those.

@@ -3,7 +3,7 @@
 use remora_model::NodeId;
 use remora_state::{Command, KeyBatch, KvCommand, MajorityCapacity, Resource};
 
-use super::world::Cluster;
+use super::world::{Cluster, put};
 
 const SMALL: u64 = 3;
 const LIMIT: usize = 256 << 10;
@@ -71,6 +71,30 @@ fn a_stalled_server_continues_once_the_data_has_shrunk() {
         cluster.all_have(&["later".to_owned()]);
         cluster.wait("it has resumed", || !cluster.raft(SMALL).lacks_memory());
     }
+}
+
+#[test]
+fn a_leader_that_has_stalled_frees_its_keys_once_another_leads() {
+    let mut cluster = Cluster::with_fixed_leader(3);
+    let hand_over = |cluster: &Cluster, to| {
+        cluster.block_on(cluster.raft(cluster.leader()).transfer_leader(NodeId(to))).unwrap();
+        cluster.wait("the successor leads", || cluster.status(to).leads());
+    };
+    // Only the founder has a row in the state, which a view needs.
+    hand_over(&cluster, 2);
+    restart(&mut cluster, 1, LIMIT);
+    cluster.write("first");
+    cluster.all_have(&["first".to_owned()]);
+    hand_over(&cluster, 1);
+    let small = cluster.raft(1);
+    for number in (0..).take_while(|_| !small.lacks_memory()) {
+        let written = cluster.block_on(small.propose(put(&format!("k/{number}"), vec![7; VALUE])));
+        assert!(written.is_ok() || small.lacks_memory(), "{written:?}");
+    }
+    assert!(cluster.key_count(1) > 0);
+    hand_over(&cluster, 2);
+    cluster.write("later");
+    cluster.wait("its keys are gone", || cluster.key_count(1) == 0);
 }
 
 #[test]

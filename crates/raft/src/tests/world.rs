@@ -315,6 +315,10 @@ impl Cluster {
         Status::clone(&self.servers[&id].raft.status())
     }
 
+    pub fn key_count(&self, id: u64) -> usize {
+        self.servers[&id].replica.snapshot().key_count()
+    }
+
     pub fn wait(&self, what: &str, done: impl Fn() -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         while !done() {
