@@ -132,6 +132,11 @@ fn parts_of_etcd_use_only_lower_ones() {
     assert_ordered_as_listed("crates/etcd/src", Vec::new());
 }
 
+#[test]
+fn parts_of_admin_use_only_lower_ones() {
+    assert_ordered_as_listed("crates/admin/src", Vec::new());
+}
+
 /// Checks a crate against the table at the top of its `lib.rs`. All parts may use `common`.
 fn assert_ordered_as_listed(src: &str, common: Vec<&str>) {
     let lib = read(&workspace().join(src).join("lib.rs"));

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use remora_text::lists::and_more;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreSummary {
@@ -78,10 +80,7 @@ impl FromIterator<String> for Names {
 
 impl std::fmt::Display for Names {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{}", self.first.join(", "))?;
-        match self.count.saturating_sub(self.first.len() as u64) {
-            0 => Ok(()),
-            more => write!(formatter, " and {more} more"),
-        }
+        let omitted = (self.count as usize).saturating_sub(self.first.len());
+        formatter.write_str(&and_more(self.first.join(", "), omitted))
     }
 }

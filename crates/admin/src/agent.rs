@@ -13,25 +13,23 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use futures::future::BoxFuture;
 use http::Request;
 use serde::Deserialize;
 use serde_json::Value;
 
-use remora_access::{Caller, Level, RequiredPermission, Resource, Visibility};
-use remora_admin_api::{
-    DrainResponse, EjectRequest, FileProgress, InstanceName, UpstreamCalls, UpstreamInstance,
-    UpstreamTotal,
-};
-use remora_dns::QueryTotals;
-use remora_model::{KeyRange, Position, limits};
-use remora_proxy::Traffic;
+use remora_access::{Caller, Level, RequiredPermission, Resource};
+use remora_admin_api::{DrainResponse, EjectRequest, InstanceName};
+use remora_model::{KeyRange, limits};
+use remora_text::units::parse_duration;
 
-use super::cluster::{ApiError, Json, Result, parse};
 use super::credentials::Reader;
+use super::error::{ApiError, Result};
+use super::frontends::DrainReach;
+use super::json::{Json, json, parse};
 use super::key_access::may_read_all;
+use super::parts::{AdminParts, AdminState};
 use super::request_body::RequestBody;
-use super::{AdminParts, AdminState, json, traffic};
+use super::traffic;
 
 /// Default duration of an ejection.
 const DEFAULT_EJECTION: Duration = Duration::from_secs(600);
@@ -39,60 +37,6 @@ const MIN_EJECTION: Duration = Duration::from_secs(1);
 /// Maximum duration of an ejection, in case the operator forgets it. Maintenance mode is for longer
 /// periods.
 const MAX_EJECTION: Duration = Duration::from_secs(24 * 3600);
-
-/// The interface to this agent's other frontends. Some lists are JSON, because a frontend defines
-/// their rows.
-pub trait Frontends: Send + Sync {
-    /// Returns the balancer's status of each instance.
-    fn upstreams(&self) -> Vec<UpstreamInstance>;
-    /// Returns the balancer's totals of each upstream.
-    fn upstream_totals(&self) -> Vec<UpstreamTotal>;
-    /// Returns the service, the listener and the traffic of each upstream since the previous call.
-    fn take_upstream_traffic(&self) -> Vec<(String, String, Traffic)>;
-    /// Returns the calls of each upstream, with the instances of the services that `has_details`
-    /// accepts.
-    fn calls(&self, has_details: &dyn Fn(&str) -> bool) -> Vec<UpstreamCalls>;
-    /// Returns the DNS queries since the agent's start.
-    fn dns_totals(&self) -> QueryTotals;
-    /// Takes an instance out of the upstreams of this agent.
-    fn eject(&self, instance: &InstanceName, period: Duration) -> Result<(), String>;
-    /// Ends the ejection of an instance.
-    fn readmit(&self, instance: &InstanceName) -> Result<(), String>;
-    /// Returns the dependencies of each written file, as far as `is_visible` accepts their names,
-    /// and `may_read` the keys whose values the file has read.
-    fn files(
-        &self,
-        is_visible: &dyn Fn(Resource, &str) -> bool,
-        may_read: &dyn Fn(&[KeyRange]) -> bool,
-    ) -> Value;
-    /// Returns how far each file has followed the writes, of which the agent has those up to `now`.
-    fn file_progress(&self, now: Position, with_reads: bool) -> Vec<FileProgress>;
-    /// Returns whether a file is yet to be rendered, or its reload is yet to finish.
-    fn has_pending_files(&self) -> bool;
-    /// Renders a file now. Returns false if this agent does not write it.
-    fn render(&self, file: &str) -> bool;
-    /// Returns the times of the last and the next run of this agent's checks with a visible id.
-    fn checks(&self, is_visible: &dyn Fn(&str) -> bool) -> Value;
-    /// Returns the state with the latest results of this agent's checks.
-    fn with_latest(&self, state: Arc<remora_state::State>) -> Arc<remora_state::State>;
-    /// Returns whether this or an earlier call has found a healthy instance of this agent, or none at all.
-    fn has_been_healthy(&self) -> bool;
-    /// Returns the SRV records with which DNS answers for a service, as far as `reader` sees them.
-    fn dns(&self, service: &str, reader: Visibility) -> Vec<String>;
-    /// Takes this agent's instances out of service until it stops.
-    fn drain(&self) -> BoxFuture<'_, Result<DrainReach, String>>;
-}
-
-/// How far a drain has spread.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DrainReach {
-    /// Only this agent has it.
-    Pending,
-    /// The cluster has it, but has not sent it to every connected agent in time.
-    Committed,
-    /// It was sent to all connected agents.
-    Confirmed,
-}
 
 /// Returns the routes. `/status/dns/` filters its own response.
 pub(super) fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
@@ -150,7 +94,7 @@ async fn eject(parts: AdminState, body: RequestBody) -> Result<Json<()>> {
     let EjectRequest { service, id, node, period } = parse(&body)?;
     let instance = InstanceName { service, id, node };
     let period = period.map_or(Ok(DEFAULT_EJECTION), |text| {
-        let parsed = humantime::parse_duration(&text).ok();
+        let parsed = parse_duration(&text).ok();
         let allowed = parsed.filter(|period| (MIN_EJECTION..=MAX_EJECTION).contains(period));
         allowed.ok_or_else(|| {
             ApiError::Request(format!(

@@ -7,15 +7,26 @@ use axum::extract::{Query, Request};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http::header::CACHE_CONTROL;
-use http::{HeaderValue, Method};
+use http::{HeaderValue, Method, StatusCode};
 
 use remora_access::{ANONYMOUS, Caller, Denied, Level, RequiredPermission, Resource};
 use remora_cluster::{AuthenticatedCaller, Consistency, Credential};
+use remora_forward::{FromEdge, NOT_FORWARDED};
 use remora_http::TrustedLocalClient;
 
-use super::cluster::Result;
 use super::credentials::TokenParam;
-use super::{AdminParts, AdminState, reject_forwarded};
+use super::error::Result;
+use super::parts::{AdminParts, AdminState};
+
+/// Rejects a request that an edge has forwarded, because the route concerns this agent.
+pub(super) async fn reject_forwarded(
+    request: Request,
+) -> Result<Request, (StatusCode, &'static str)> {
+    match request.extensions().get::<FromEdge>() {
+        Some(FromEdge(_)) => Err((StatusCode::FORBIDDEN, NOT_FORWARDED)),
+        None => Ok(request),
+    }
+}
 
 /// What a route requires. Among etcd's users, only the role root has any of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

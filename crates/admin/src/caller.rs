@@ -7,9 +7,10 @@ use remora_access::{Authorizer, Caller, Denied, Level, RequiredPermission, Resou
 use remora_admin_api::{CallerInfo, Permission};
 use remora_model::KeyRange;
 
-use super::AdminState;
-use super::cluster::{ApiError, Json, Result, parse};
 use super::credentials::Reader;
+use super::error::{ApiError, Result};
+use super::json::{Json, parse};
+use super::parts::AdminState;
 use super::request_body::RequestBody;
 
 /// Maximum number of permissions in one request.

@@ -12,7 +12,7 @@ use remora_access::{Caller, Denied, Visibility};
 use remora_cluster::Credential;
 use remora_http::{ControlSocket, token};
 
-use super::AdminParts;
+use super::parts::AdminParts;
 
 /// The parameter `?token=`, as Consul's clients send it. It takes precedence over headers.
 #[derive(Deserialize)]

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use remora_admin_api::{AgentStatus, Level, Problem, Report};
+use remora_text::lists::abbreviate;
 use remora_text::units::count;
 
 pub use cluster::Quorum;
@@ -101,9 +102,7 @@ fn capitalize(text: &str) -> String {
 /// Joins names for a sentence: `a`, `a and b`, `a, b, c and 4 more`.
 fn list_names(names: &[&str]) -> String {
     match names.split_last() {
-        _ if names.len() > MAX_NAMES => {
-            format!("{} and {} more", names[..MAX_NAMES].join(", "), names.len() - MAX_NAMES)
-        }
+        _ if names.len() > MAX_NAMES => abbreviate(names, MAX_NAMES, ", "),
         Some((last, first)) if !first.is_empty() => format!("{} and {last}", first.join(", ")),
         _ => names.concat(),
     }

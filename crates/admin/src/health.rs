@@ -20,9 +20,10 @@ use serde::Deserialize;
 use remora_http::reserve_copies;
 use remora_model::fold;
 
-use super::cluster::Result;
 use super::credentials::Reader;
-use super::{AdminParts, AdminState, json, problems};
+use super::error::Result;
+use super::json::json;
+use super::parts::{AdminParts, AdminState};
 
 pub(super) use changes::HealthChanges;
 pub(super) use instances::has_left;
@@ -30,19 +31,22 @@ use instances::{Instance, instances_on};
 use listing::Selection;
 use nodes::NodeSources;
 
-/// Returns the routes, and starts to record health changes.
-pub fn routes(parts: &Arc<AdminParts>) -> Router<Arc<AdminParts>> {
+/// Starts to record the changes of health.
+pub fn record_changes(parts: &AdminParts) -> HealthChanges {
     let changes = HealthChanges::default();
     let recording = changes.clone().follow(parts.cluster.clone());
     parts.context.spawn_until_shutdown("health changes", recording);
+    changes
+}
+
+/// Returns the routes, which need [`HealthChanges`] as an extension.
+pub fn routes() -> Router<Arc<AdminParts>> {
     Router::new()
         .route("/status/services", get(list_services))
         .route("/status/changes", get(list_changes))
         .route("/status/catalog/services", get(page_services))
         .route("/status/catalog/instances", get(page_instances))
         .route("/status/catalog/nodes", get(page_nodes))
-        .route("/status/problems", get(problems::show))
-        .route_layer(Extension(changes))
 }
 
 async fn list_services(

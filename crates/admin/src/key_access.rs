@@ -11,9 +11,10 @@ use remora_forward::{Lifetime, NEEDS_TOKEN, Subject};
 use remora_model::KeyRange;
 use remora_state::Key;
 
-use super::cluster::ApiError;
 use super::credentials::Reader;
-use super::{AdminParts, TEXT, build_response};
+use super::error::ApiError;
+use super::parts::AdminParts;
+use super::response::{TEXT, build_response};
 
 /// How a request about keys proceeds.
 pub enum Admission {

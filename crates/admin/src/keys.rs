@@ -26,8 +26,10 @@ use remora_model::{KeyRange, Revision};
 use remora_state::{Key, Topic};
 
 use super::credentials::Reader;
+use super::json::json;
 use super::key_access::{self, Admission, may_read, may_write};
-use super::{AdminParts, AdminState, TEXT, build_response, json};
+use super::parts::{AdminParts, AdminState};
+use super::response::{TEXT, build_response};
 use listing::{Listing, Selection};
 
 /// Maximum time for which a request with `wait` is held.

@@ -15,10 +15,11 @@ use remora_forward::Lifetime;
 use remora_model::{KeyRange, Revision, lease_of_lock_key};
 use remora_state::{Behavior, Key, KeyRight, KeyRow};
 
-use super::cluster::Result;
 use super::credentials::Reader;
+use super::error::Result;
+use super::json::json;
 use super::key_access::{self, Admission, may_read};
-use super::{AdminState, json};
+use super::parts::AdminState;
 
 /// A response header: `false` if the caller may not read all keys, so that locks may be hidden.
 const COMPLETE: &str = "x-remora-complete";

@@ -16,7 +16,8 @@ use remora_cluster::{
 use remora_lifecycle::{Gate, Level, StatusEntry, Subject, TaskContext, subject};
 use remora_state::AlarmKind;
 
-use super::{AdminState, Counted, TEXT, build_response};
+use super::parts::AdminState;
+use super::response::{Counted, TEXT, build_response};
 
 /// How long a probe waits for a leader.
 const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(7);

@@ -14,10 +14,12 @@ use remora_model::{Folded, Health, NAMESPACE_META};
 use remora_state::{CheckRow, InstanceView, State};
 
 use super::agent_access::AgentAccess;
-use super::cluster::Result;
 use super::credentials::Reader;
+use super::error::Result;
 use super::health::{HealthChanges, has_left};
-use super::{AdminState, json, problem_reports, status};
+use super::json::json;
+use super::parts::AdminState;
+use super::{problem_reports, status};
 use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 
 pub async fn show(

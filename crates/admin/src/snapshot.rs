@@ -29,8 +29,10 @@ use remora_http::{BodyError, pieces};
 use remora_model::limits;
 use remora_state::BackupError;
 
-use super::cluster::{ApiError, Result};
-use super::{AdminParts, AdminState, build_response, json};
+use super::error::{ApiError, Result};
+use super::json::json;
+use super::parts::{AdminParts, AdminState};
+use super::response::build_response;
 
 /// Limit of snapshots that one agent receives at the same time.
 const MAX_CONCURRENT: usize = 2;

@@ -8,10 +8,12 @@ use remora_cluster::{ClusterStatus, Liveness, RaftRole};
 use remora_lifecycle::{Detail, Gate, Level, subject};
 use remora_model::{Folded, Role};
 
-use super::cluster::Result;
 use super::credentials::Reader;
+use super::error::Result;
+use super::json::json;
 use super::key_access::may_read_all;
-use super::{AdminParts, AdminState, CLUSTER, json, storage};
+use super::parts::{AdminParts, AdminState, CLUSTER};
+use super::storage;
 
 /// Responds even before the state is synced. ACLs restrict the page once the state defines them.
 pub async fn show(parts: AdminState, reader: Reader) -> Result<Response> {

@@ -15,9 +15,11 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use remora_access::{Denied, Resource};
 use remora_cluster::{Credential, TooManyWaiters};
 
-use super::cluster::Result;
 use super::credentials::Reader;
-use super::{AdminParts, AdminState, build_response, status};
+use super::error::Result;
+use super::parts::{AdminParts, AdminState};
+use super::response::build_response;
+use super::status;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Tells proxies such as nginx not to buffer the stream.

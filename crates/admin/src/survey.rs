@@ -27,9 +27,11 @@ use remora_cluster::Consistency;
 use remora_identity::digest_of;
 use remora_model::{Index, KeyRange, NodeId, Position, Revision};
 
-use super::cluster::{ApiError, Result, refer_to_server};
 use super::credentials::Reader;
-use super::{AdminParts, AdminState, json};
+use super::error::{ApiError, Result};
+use super::json::json;
+use super::parts::{AdminParts, AdminState};
+use super::referral::refer_to_server;
 use audience::Audience;
 pub(super) use scheduler::Scheduler;
 

@@ -11,8 +11,9 @@ use tokio::sync::Mutex;
 use remora_lifecycle::run_blocking;
 use remora_model::{check_json_tree, limits};
 
-use super::AdminParts;
-use super::cluster::{ApiError, Json, Result};
+use super::error::{ApiError, Result};
+use super::json::Json;
+use super::parts::AdminParts;
 use super::request_body::RequestBody;
 
 /// The route needs no permission, so all its callers share one thread, and the memory of one parse.

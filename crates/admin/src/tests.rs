@@ -35,7 +35,7 @@ pub(super) fn pages_of(cluster: Cluster) -> (Router, TaskContext) {
 pub(super) fn pages_with(cluster: Cluster, frontends: Recorder) -> (Router, TaskContext) {
     let context = TaskContext::default();
     let metrics = Metrics::default();
-    let listener = super::ListenerInfo::new("http", "127.0.0.1:8500".to_owned(), false);
+    let listener = remora_admin_api::ListenerInfo::new("http", "127.0.0.1:8500".to_owned(), false);
     let parts = super::AdminParts {
         api_issuer: None,
         is_sync: false,

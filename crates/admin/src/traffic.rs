@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
-use super::{AdminParts, json};
+use super::json::json;
+use super::parts::AdminParts;
 
 use history::{History, Report, Sample};
 

@@ -1,27 +1,25 @@
 //! Percent-encoding of names and keys in URLs.
 
-use remora_http::url::escape_to_ascii;
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+
+use remora_http::url::RESERVED;
+
+const PATH: &AsciiSet = &RESERVED.remove(b'/');
 
 /// Percent-encodes a path segment or a query value.
 pub fn escape(text: &str) -> String {
-    escape_except(text, "-._~")
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 /// Percent-encodes a key for use as a path. Slashes are kept.
 pub(crate) fn escape_path(text: &str) -> String {
-    escape_except(text, "-._~/")
+    utf8_percent_encode(text, PATH).to_string()
 }
 
 /// Returns whether the path has no segment `.` or `..`. A URL cannot carry such segments, because
 /// parsers remove them.
 pub fn fits_in_url(path: &str) -> bool {
     path.split('/').all(|part| part != "." && part != "..")
-}
-
-fn escape_except(text: &str, plain: &str) -> String {
-    escape_to_ascii(text.as_bytes(), |byte| {
-        !byte.is_ascii_alphanumeric() && !plain.contains(char::from(byte))
-    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
+
 use remora_identity::{ApiAuthority, IdentityError, Key, SealingKey};
 use remora_tls::{read_private_key, read_secret};
 
@@ -49,7 +51,7 @@ fn invalid(file: &Path, why: &str) -> ConfigError {
 pub(super) fn fingerprint(key: &SealingKey) -> Result<String> {
     let failed = |error: IdentityError| ConfigError::setting(SETTING, error);
     let sealed = key.seal_deterministic(b"fingerprint").map_err(failed)?;
-    Ok(sealed.iter().take(8).fold(String::new(), |text, byte| format!("{text}{byte:02x}")))
+    Ok(HEXLOWER.encode(sealed.get(..8).unwrap_or(&sealed)))
 }
 
 #[cfg(test)]

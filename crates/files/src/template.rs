@@ -13,6 +13,7 @@ use remora_lifecycle::Shutdown;
 use remora_model::limits;
 use remora_render::{DeniedKeys, Dependency, Error, Host, Outcome, Template};
 use remora_state::{NotHeld, State, Topic};
+use remora_text::lists;
 
 use super::accounts::Owner;
 use super::atomic_write::{self, RequiredAttributes, StagedFile, WriteMethod};
@@ -347,10 +348,9 @@ fn list_missing(keys: &BTreeSet<String>, may_show: impl Fn(&str) -> bool) -> Str
     if shown.is_empty() {
         return "waiting for a key".to_owned();
     }
-    let more = keys.len() - shown.len();
-    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+    let listed = lists::and_more(shown.join(", "), keys.len() - shown.len());
     let noun = if keys.len() == 1 { "the key" } else { "the keys" };
-    format!("waiting for {noun} {}{more}", shown.join(", "))
+    format!("waiting for {noun} {listed}")
 }
 
 pub(super) fn topics(read: Dependency) -> Vec<Topic> {

@@ -70,6 +70,11 @@ fn scale(whole: &str, fraction: &str, unit: u64) -> Option<u64> {
     number(whole)?.checked_mul(unit)?.checked_add(part as u64)
 }
 
+/// Parses a duration that is not negative.
+pub fn parse_unsigned(text: &str) -> Option<Duration> {
+    u64::try_from(parse(text).ok()?).ok().map(Duration::from_nanos)
+}
+
 /// Converts nanoseconds to a duration. Returns `None` if they are not above zero.
 pub fn positive(nanoseconds: i64) -> Option<Duration> {
     u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos)

@@ -2,6 +2,29 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode, percent_encode_byte};
+
+/// All bytes but the unreserved characters of RFC 3986.
+pub const RESERVED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// All bytes but those that RFC 3986 allows in a path.
+const PATH: &AsciiSet = &RESERVED
+    .remove(b'/')
+    .remove(b'!')
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'\'')
+    .remove(b'(')
+    .remove(b')')
+    .remove(b'*')
+    .remove(b'+')
+    .remove(b',')
+    .remove(b';')
+    .remove(b'=')
+    .remove(b':')
+    .remove(b'@');
+
 /// A `%` without two hexadecimal digits after it. Contains the escape as it was sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadEscape(pub String);
@@ -46,30 +69,20 @@ fn digit(hex: u8) -> u8 {
 
 /// Escapes a path so that it decodes to the same bytes.
 pub fn encode_path(path: &[u8]) -> String {
-    encode(path, b"/-_.~!$&'()*+,;=:@")
+    percent_encode(path, PATH).to_string()
 }
 
 /// Escapes one part of a query as Go does: space becomes `+`.
 pub fn encode_query(text: &[u8]) -> String {
-    encode(text, b"-_.~ ").replace(' ', "+")
-}
-
-fn encode(bytes: &[u8], literal: &[u8]) -> String {
-    escape_to_ascii(bytes, |byte| !byte.is_ascii_alphanumeric() && !literal.contains(&byte))
-}
-
-/// Percent-encodes the selected bytes, and all that are not ASCII.
-pub fn escape_to_ascii(bytes: &[u8], needs_escape: impl Fn(u8) -> bool) -> String {
-    let ascii = escape(bytes, |byte| !byte.is_ascii() || needs_escape(byte));
-    String::from_utf8(ascii).unwrap_or_default()
+    percent_encode(text, RESERVED).to_string().replace("%20", "+")
 }
 
 /// Percent-encodes the selected bytes. `needs_escape` sees each byte once, in order.
-pub(crate) fn escape(bytes: &[u8], mut needs_escape: impl FnMut(u8) -> bool) -> Vec<u8> {
+pub fn escape(bytes: &[u8], mut needs_escape: impl FnMut(u8) -> bool) -> Vec<u8> {
     let mut escaped = Vec::with_capacity(bytes.len());
     for &byte in bytes {
         if needs_escape(byte) {
-            escaped.extend_from_slice(format!("%{byte:02X}").as_bytes());
+            escaped.extend_from_slice(percent_encode_byte(byte).as_bytes());
         } else {
             escaped.push(byte);
         }

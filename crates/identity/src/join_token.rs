@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use data_encoding::HEXLOWER;
 use zeroize::Zeroizing;
 
 use remora_model::{Digest, Role, TokenId, bare, unhex};
@@ -181,7 +182,7 @@ impl PublicToken {
 impl fmt::Display for PublicToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-", self.id)?;
-        self.key.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.key, f)
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
+use data_encoding::HEXLOWER;
 use zeroize::Zeroizing;
 
 use remora_model::unhex;
@@ -54,13 +55,8 @@ impl Secret {
 
     /// Returns the secret as 64 hex digits.
     pub(super) fn reveal(&self) -> Zeroizing<String> {
-        use std::fmt::Write;
-        // The buffer never grows, so no copy is left in memory.
-        let mut text = Zeroizing::new(String::with_capacity(64));
-        for byte in self.0.iter() {
-            let _ = write!(text, "{byte:02x}");
-        }
-        text
+        // This allocates the whole buffer at once, so no copy is left in memory.
+        Zeroizing::new(HEXLOWER.encode(&self.0[..]))
     }
 
     /// Derives bytes for one purpose. The secret cannot be computed from them.

@@ -211,8 +211,7 @@ pub(super) fn strings(value: Value) -> Option<Vec<String>> {
 
 /// Parses a duration in Go's format that is not negative.
 pub(super) fn parse_duration(text: &str) -> Option<Duration> {
-    let nanoseconds = remora_go::duration::parse(text.trim()).ok()?;
-    u64::try_from(nanoseconds).ok().map(Duration::from_nanos)
+    remora_go::duration::parse_unsigned(text.trim())
 }
 
 /// Parses an integer whose prefix gives its base, as Go does: `0644` is octal, `644` is decimal.

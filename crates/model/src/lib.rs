@@ -48,4 +48,4 @@ pub use nanoseconds::{nanos, unix_nanos};
 pub use position::Position;
 pub use range::{KeyRange, prefix_end};
 pub use sorted_map::SortedMap;
-pub use text::{TextError, bare, decode_text, read_text, without_line_end};
+pub use text::{TextError, bare, decode_text, has_byte_order_mark, read_text, without_line_end};

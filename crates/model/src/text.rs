@@ -1,16 +1,12 @@
-//! Decodes text files: UTF-8 with or without a byte order mark, and UTF-16.
+//! Decodes text files: UTF-8, or UTF-16 with a byte order mark.
 
 use std::borrow::Cow;
 
 /// Why bytes cannot be decoded as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum TextError {
-    #[error("line {line} has a byte (0x{byte:02X}) that is not UTF-8: save it as UTF-8")]
-    Utf8 { line: usize, byte: u8 },
-    #[error(
-        "line {line} is not valid UTF-16, although the text begins as UTF-16: save it as UTF-8"
-    )]
-    Utf16 { line: usize },
+#[error("line {line} is not text in UTF-8: save the file as UTF-8")]
+pub struct TextError {
+    line: usize,
 }
 
 /// Returns the text of a file, or none if it is not text.
@@ -18,35 +14,20 @@ pub fn decode_text(bytes: &[u8]) -> Option<Cow<'_, str>> {
     read_text(bytes).ok()
 }
 
-/// Decodes text, and removes its byte order mark. UTF-16 is detected by its mark, or by the zero
-/// bytes in its first two characters.
+/// Decodes text, and removes its byte order mark.
 pub fn read_text(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [1..=255, 0, 1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=255, 0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => utf8(bytes),
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // UTF-16 without a mark may be valid UTF-8, but no text has its zero bytes.
+    let is_wrong = |c| c == '\0' || is_malformed && c == char::REPLACEMENT_CHARACTER;
+    match text.split('\n').position(|line| line.contains(is_wrong)) {
+        Some(before) => Err(TextError { line: before + 1 }),
+        None => Ok(text),
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-        let (before, from) = bytes.split_at(error.valid_up_to());
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        TextError::Utf8 { line, byte: from.first().copied().unwrap_or_default() }
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::with_capacity(pairs.len());
-    let wrong = |text: &str| TextError::Utf16 { line: text.matches('\n').count() + 1 };
-    for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        text.push(decoded.map_err(|_| wrong(&text))?);
-    }
-    if rest.is_empty() { Ok(Cow::Owned(text)) } else { Err(wrong(&text)) }
+/// Returns whether bytes begin with the byte order mark of UTF-8 or UTF-16.
+pub fn has_byte_order_mark(bytes: &[u8]) -> bool {
+    encoding_rs::Encoding::for_bom(bytes).is_some()
 }
 
 /// Returns a token or a name without the white space and quotes that were copied along with it.
@@ -73,16 +54,14 @@ mod tests {
     }
 
     #[test]
-    fn decodes_utf8_and_utf16_with_or_without_bom() {
-        let text = "näme: a\r\n# \u{1f41f}\r\n";
+    fn decodes_utf8_and_marked_utf16() {
+        let text = "näme: a\r\n# \u{1f41f}\u{fffd}\r\n";
         let marked = format!("\u{feff}{text}");
         for bytes in [
             text.as_bytes().to_vec(),
             marked.as_bytes().to_vec(),
             wide(&marked, u16::to_le_bytes),
             wide(&marked, u16::to_be_bytes),
-            wide(text, u16::to_le_bytes),
-            wide(text, u16::to_be_bytes),
         ] {
             assert_eq!(read_text(&bytes).as_deref(), Ok(text), "{bytes:?}");
         }
@@ -91,9 +70,15 @@ mod tests {
 
     #[test]
     fn invalid_encoding_is_reported_with_its_line() {
-        assert_eq!(read_text(b"a\nb\xe9"), Err(TextError::Utf8 { line: 2, byte: 0xe9 }));
-        assert_eq!(read_text(b"\xff\xfea\0\n\0b"), Err(TextError::Utf16 { line: 2 }));
-        assert_eq!(read_text(b"\xff\xfe\x00\xd8a\0"), Err(TextError::Utf16 { line: 1 }));
+        for (bytes, line) in [
+            (&b"a\nb\xe9"[..], 2),
+            (b"\xff\xfea\0\n\0b", 2),
+            (b"\xff\xfe\x00\xd8a\0", 1),
+            (&wide("a\nb", u16::to_le_bytes), 1),
+            (&wide("a\nb", u16::to_be_bytes), 1),
+        ] {
+            assert_eq!(read_text(bytes), Err(TextError { line }), "{bytes:?}");
+        }
     }
 
     #[test]

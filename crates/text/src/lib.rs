@@ -1,8 +1,9 @@
-//! Text for users: units, shell quoting and error messages. Pure.
+//! Text for users: units, lists, shell quoting and error messages. Pure.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod errors;
+pub mod lists;
 pub mod shell;
 pub mod units;
 

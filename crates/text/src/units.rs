@@ -18,10 +18,9 @@ pub enum UnitError {
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     let trimmed = text.trim();
     // Go's syntax adds `0` and forms such as `.5h`, which Consul's users write.
-    let go = || u64::try_from(remora_go::duration::parse(trimmed).ok()?).ok();
     let parsed = humantime::parse_duration(trimmed).ok();
     parsed
-        .or_else(|| go().map(Duration::from_nanos))
+        .or_else(|| remora_go::duration::parse_unsigned(trimmed))
         .ok_or_else(|| UnitError::Duration(text.to_owned()))
 }
 

@@ -95,6 +95,5 @@ impl Variables {
 
 /// Decodes the `%XX` sequences of a value. Unlike in a form, `+` is not a space.
 pub(super) fn percent_decode(value: &str) -> String {
-    let form = format!("={}", value.replace('+', "%2B").replace('&', "%26"));
-    url::form_urlencoded::parse(form.as_bytes()).map(|(_, value)| value).collect()
+    percent_encoding::percent_decode_str(value).decode_utf8_lossy().into_owned()
 }

@@ -7,6 +7,7 @@ use anyhow::anyhow;
 use remora_admin_api::{JoinTokenRequest, JoinTokenSummary};
 use remora_identity::{JoinToken, OfflineTokens};
 use remora_model::{Folded, Role, TokenId};
+use remora_text::lists::abbreviate;
 use remora_text::units::human_duration;
 
 use crate::cli::console::output::{self, CommonArgs};
@@ -161,17 +162,8 @@ fn row(row: &JoinTokenSummary) -> [String; 9] {
     let role = row.role.as_str().to_owned();
     let name = row.name.clone().unwrap_or_default();
     let policies = row.policies.join(" ");
-    let members = abbreviate(&row.members);
+    let members = abbreviate(&row.members, MAX_LISTED_MEMBERS, " ");
     [row.id.clone(), name, role, expires, uses, made.to_owned(), policies, services, members]
-}
-
-fn abbreviate(members: &[String]) -> String {
-    match members.split_at_checked(MAX_LISTED_MEMBERS) {
-        Some((listed, rest)) if !rest.is_empty() => {
-            format!("{} and {} more", listed.join(" "), rest.len())
-        }
-        _ => members.join(" "),
-    }
 }
 
 async fn retire(common: &CommonArgs, text: &str) -> Result {

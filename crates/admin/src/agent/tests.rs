@@ -18,7 +18,7 @@ use remora_admin_api::{
 };
 use remora_model::{KeyRange, Position};
 
-use super::Frontends;
+use crate::Frontends;
 use crate::tests::{get, pages_with, solo};
 
 /// A mock of the frontends that records its calls. Only `web-1` and the file `/f` exist.

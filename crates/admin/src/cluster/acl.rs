@@ -8,8 +8,9 @@ use remora_cluster::Consistency;
 use remora_model::unix_nanos;
 use remora_state::Command;
 
-use super::{ApiError, Json, Result, parse};
-use crate::AdminState;
+use crate::error::{ApiError, Result};
+use crate::json::{Json, parse};
+use crate::parts::AdminState;
 use crate::request_body::RequestBody;
 
 pub(super) async fn show(parts: AdminState) -> Result<Json<AclSettings>> {
@@ -58,7 +59,7 @@ pub(super) async fn begin_import(
     show(parts).await
 }
 
-pub(crate) fn enable_acls(default: DefaultPolicy) -> AclCommand {
+pub(super) fn enable_acls(default: DefaultPolicy) -> AclCommand {
     // Shown to operators only; nothing compares it.
     AclCommand::Enable { default, created: unix_nanos(SystemTime::now()) }
 }

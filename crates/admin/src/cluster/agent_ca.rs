@@ -8,8 +8,9 @@ use remora_cluster::{Consistency, UnmovedAgent};
 use remora_identity::Key;
 use remora_state::State;
 
-use super::{ApiError, Json, Result, parse};
-use crate::AdminState;
+use crate::error::{ApiError, Result};
+use crate::json::{Json, parse};
+use crate::parts::AdminState;
 use crate::request_body::RequestBody;
 
 pub(super) async fn show(parts: AdminState) -> Result<Json<AgentCa>> {

@@ -14,9 +14,11 @@ use remora_model::{
 };
 use remora_state::names::{NameCommand, NamedTokenPut, ServiceNames};
 use remora_state::{Command, State, TokenDef, TokenPut, TokenRow};
+use remora_text::units::parse_duration;
 
-use super::{ApiError, Json, Result, parse};
-use crate::AdminState;
+use crate::error::{ApiError, Result};
+use crate::json::{Json, parse};
+use crate::parts::AdminState;
 use crate::request_body::RequestBody;
 
 /// Default TTL of a server's join token, which is meant to be used soon.
@@ -216,7 +218,7 @@ fn ttl_and_uses(request: &JoinTokenRequest) -> Result<(Option<Duration>, Option<
     let is_server = request.role == Role::Server;
     let ttl = match &request.ttl {
         None => is_server.then_some(SERVER_TTL),
-        Some(text) => Some(humantime::parse_duration(text).map_err(|_| {
+        Some(text) => Some(parse_duration(text).map_err(|_| {
             ApiError::Request(format!("ttl: {text:?} is not a duration such as 24h"))
         })?),
     };

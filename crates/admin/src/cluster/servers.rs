@@ -14,9 +14,11 @@ use remora_state::names::NameCommand;
 use remora_state::{Command, Settings, State};
 use remora_text::units::{human_bytes, human_duration};
 
-use super::{ApiError, Json, Result, parse};
+use crate::error::{ApiError, Result};
+use crate::json::{Json, parse};
+use crate::parts::{AdminParts, AdminState};
 use crate::request_body::RequestBody;
-use crate::{AdminParts, AdminState, status};
+use crate::status;
 
 pub(super) async fn list(parts: AdminState) -> Result<Json<ServerList>> {
     parts.cluster.require_server()?;

@@ -122,6 +122,8 @@ async fn ttl_and_uses_default_by_role_and_are_validated() {
     assert_eq!(terms(&edge), [json!("edge"), Value::Null, Value::Null]);
     let (_, server) = harness.ask("POST", "/admin/join-token", r#"{"role": "server"}"#).await;
     assert_eq!(terms(&server), [json!("server"), json!(86400), json!(1)]);
+    let (_, brief) = harness.ask("POST", "/admin/join-token", r#"{"ttl": ".5h"}"#).await;
+    assert_eq!(brief["expires_in_s"], 1800);
     for (bad, word) in [
         (r#"{"role": "voter"}"#, "voter"),
         (r#"{"ttl": "soon"}"#, "ttl"),

@@ -21,8 +21,9 @@ use remora_text::units::human_bytes;
 use super::differences::{self, KeyChange, KeyChanges};
 use super::upload::{Extent, Transition};
 use super::{Limiter, admit};
-use crate::cluster::{ApiError, Result};
-use crate::{AdminState, json};
+use crate::error::{ApiError, Result};
+use crate::json::json;
+use crate::parts::AdminState;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -15,9 +15,10 @@ use remora_model::NodeId;
 use super::keys::{plan, rehearse};
 use super::upload::{Extent, Transition};
 use super::{Limiter, admit, affected, credentials, differences};
-use crate::cluster::{ApiError, Result};
+use crate::error::{ApiError, Result};
+use crate::json::json;
+use crate::parts::AdminState;
 use crate::survey::{Scheduler, key_reads};
-use crate::{AdminState, json};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -13,8 +13,8 @@ use remora_state::{BackupError, KEY_DELETION, Safeguards, State};
 
 use super::differences::differing_keys;
 use super::{status_of, upload_failure};
-use crate::AdminParts;
-use crate::cluster::{ApiError, Result};
+use crate::error::{ApiError, Result};
+use crate::parts::AdminParts;
 
 /// What is taken from a backup.
 #[derive(Clone)]

@@ -11,8 +11,8 @@ use remora_model::{Index, KeyRange, Member, NodeId, limits};
 use remora_state::State;
 
 use super::scheduler::Results;
-use crate::SYNC_META;
 use crate::agent_access::AgentAccess;
+use crate::problem_reports::SYNC_META;
 
 /// The members of the cluster, as one caller sees them.
 pub(super) struct Audience<'a> {

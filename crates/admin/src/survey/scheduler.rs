@@ -12,8 +12,8 @@ use remora_cluster::{Answers, Cluster, Consistency};
 use remora_model::Position;
 
 use super::Question;
-use crate::AdminParts;
-use crate::cluster::{ApiError, Result};
+use crate::error::{ApiError, Result};
+use crate::parts::AdminParts;
 
 /// The least time between two surveys, for each agent: at most 500 answers per second.
 const PAUSE_PER_AGENT: Duration = Duration::from_millis(2);

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use remora_lifecycle::{Level, StatusBoard, TaskContext, subject};
 use remora_model::{Member, NodeId, Role};
 use remora_state::{LivenessRows, State};
+use remora_text::lists::abbreviate;
 
 use super::Cluster;
 use crate::backend::Backend;
@@ -189,11 +190,7 @@ fn named(id: NodeId, name: &str) -> String {
 }
 
 fn list(names: &[String]) -> String {
-    let shown = names.iter().take(NAMES).cloned().collect::<Vec<_>>().join(", ");
-    match names.len().saturating_sub(NAMES) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    abbreviate(names, NAMES, ", ")
 }
 
 impl Event {

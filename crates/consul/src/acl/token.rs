@@ -370,15 +370,8 @@ fn date(text: &str) -> Result<SystemTime> {
 
 /// Parses an RFC 3339 time with any offset.
 pub fn parse_rfc3339(text: &str) -> Option<SystemTime> {
-    let (local, zone) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
-    let Some(offset) = zone.strip_prefix(['+', '-']) else {
-        return humantime::parse_rfc3339_weak(text).ok();
-    };
-    // An offset has the form and the range of a time of day.
-    let offset = humantime::parse_rfc3339(&format!("1970-01-01T{offset}:00Z")).ok()?;
-    let offset = offset.duration_since(UNIX_EPOCH).ok()?;
-    let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?;
-    if zone.starts_with('+') { local.checked_sub(offset) } else { local.checked_add(offset) }
+    let since_1970 = text.parse::<jiff::Timestamp>().ok()?.as_duration();
+    UNIX_EPOCH.checked_add(since_1970.try_into().ok()?)
 }
 
 /// Returns the requested TTL, which is given as a duration or as an expiration time. It counts from

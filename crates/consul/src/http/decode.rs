@@ -1,7 +1,6 @@
 //! Decodes JSON bodies with Go's rules and error texts. Definition files are decoded in the same
 //! way, with errors that name the line and the key.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use serde_json::{Map, Number, Value};
 
 use remora_go::base64::STANDARD;
 use remora_go::duration::{self, DurationError};
-use remora_model::{SortedMap, check_json_tree, read_text};
+use remora_model::{SortedMap, check_json_tree, has_byte_order_mark};
 
 /// An error in a body, with Go's text, or in a file, with a text for the person who wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -93,20 +92,16 @@ pub fn objects(body: &[u8], of: &'static str, whole: &str) -> Result<Vec<Fields>
 
 /// Parses the first JSON value of a body, and ignores what follows it.
 fn value(body: &[u8]) -> Result<Value> {
-    // Shells and editors on Windows save UTF-16, or start with a byte order mark.
-    let text = match read_text(body) {
-        Ok(Cow::Owned(text)) => Cow::Owned(text.into_bytes()),
-        Ok(Cow::Borrowed(text)) => Cow::Borrowed(text.as_bytes()),
-        Err(_) => Cow::Borrowed(body),
-    };
-    check_json_tree(&text).map_err(|error| DecodeError::new(error.to_string()))?;
-    let mut stream = serde_json::Deserializer::from_slice(&text);
-    Value::deserialize(&mut stream).map_err(|error| syntax(&text, &error))
+    check_json_tree(body).map_err(|error| DecodeError::new(error.to_string()))?;
+    let mut stream = serde_json::Deserializer::from_slice(body);
+    Value::deserialize(&mut stream).map_err(|error| syntax(body, &error))
 }
 
 fn syntax(body: &[u8], error: &serde_json::Error) -> DecodeError {
     let text = if body.iter().all(u8::is_ascii_whitespace) {
         "EOF".to_owned()
+    } else if has_byte_order_mark(body) {
+        "the body begins with a byte order mark: send UTF-8 without one".to_owned()
     } else if error.is_eof() {
         "unexpected EOF".to_owned()
     } else {

@@ -89,12 +89,13 @@ async fn snake_case_names_and_bare_seconds_are_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bodies_are_read_as_windows_saves_them() {
+async fn a_byte_order_mark_is_named_as_the_cause() {
     let api = Api::with_presence().await;
     let body = "\u{feff}{\"Name\":\"web\"}\r\n";
     let wide: Vec<u8> = body.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for body in [body.as_bytes().to_vec(), wide] {
-        assert_eq!(api.put(REGISTER, body).await.status, 200);
+        let response = api.put(REGISTER, body).await;
+        assert!(response.status == 400 && response.body.contains("byte order mark"));
     }
 }
 

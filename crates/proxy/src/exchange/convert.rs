@@ -135,7 +135,7 @@ fn parse_line(head: &Head) -> Option<Http2Line> {
 /// Parses a target. If it has bytes that `http` rejects, percent-encodes all that a URI may not have.
 fn path_and_query(target: Bytes) -> Option<PathAndQuery> {
     let parsed = PathAndQuery::from_maybe_shared(target.clone()).ok();
-    parsed.or_else(|| url::escape_to_ascii(&target, url::is_invalid_in_target).parse().ok())
+    parsed.or_else(|| url::escape(&target, url::is_invalid_in_target).try_into().ok())
 }
 
 pub(crate) fn to_response(response: Response) -> Option<http::Response<()>> {

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use h2::Reason;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use remora_http::{GRPC_CODES, GRPC_STATUS, url};
+use remora_http::{GRPC_CODES, GRPC_STATUS};
 
 use super::failure::Failure;
 use super::head::{Head, Trailers};
@@ -69,8 +70,8 @@ pub(crate) fn code_of_reset(code: Reason) -> usize {
 
 /// Returns the fields that end a call with this status.
 pub(crate) fn status_fields(code: usize, text: &str) -> [(&'static str, String); 2] {
-    let text = text.trim_end().as_bytes();
-    let message = url::escape_to_ascii(text, |byte| byte.is_ascii_control() || byte == b'%');
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    let message = utf8_percent_encode(text.trim_end(), ESCAPED).to_string();
     [(GRPC_STATUS, code.to_string()), ("grpc-message", message)]
 }
 

@@ -16,6 +16,7 @@ use remora_cluster::ProposeError;
 use remora_lifecycle::{Level, subject};
 use remora_model::{CheckKind, limits};
 use remora_state::{Outcome, State};
+use remora_text::lists::abbreviate;
 
 use super::Worker;
 use crate::RegistrationError;
@@ -41,11 +42,7 @@ pub(super) fn is_outage(error: &RegistrationError) -> bool {
 
 /// Returns the first of these rows, for the status.
 pub(super) fn list_rows(rows: &BTreeSet<Row>) -> String {
-    let ids: Vec<String> = rows.iter().take(MAX_LISTED).map(Row::to_string).collect();
-    match rows.len() - ids.len() {
-        0 => ids.join(", "),
-        more => format!("{} and {more} more", ids.join(", ")),
-    }
+    abbreviate(rows, MAX_LISTED, ", ")
 }
 
 impl Worker {

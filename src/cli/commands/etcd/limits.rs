@@ -66,8 +66,7 @@ fn retention(settings: &Settings) -> Result<Option<Duration>> {
 }
 
 fn parse_duration(text: &str) -> Result<Duration> {
-    let nanoseconds = duration::parse(text).ok().and_then(|count| u64::try_from(count).ok());
-    nanoseconds.map(Duration::from_nanos).with_context(|| format!("{text:?} is not a duration"))
+    duration::parse_unsigned(text).with_context(|| format!("{text:?} is not a duration"))
 }
 
 /// Refuses settings under which etcd's login tokens expire earlier than Remora's.

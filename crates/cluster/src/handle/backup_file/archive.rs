@@ -10,6 +10,7 @@
 use std::io;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use flate2::Crc;
 use futures::{Stream, StreamExt as _, stream};
 use serde_json::json;
@@ -59,8 +60,7 @@ pub fn padding(len: u64) -> usize {
 
 /// Returns a member's line in `SHA256SUMS`.
 pub fn sum_line(sum: Sha256, name: &str) -> String {
-    let hex: String = sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{hex}  {name}\n")
+    format!("{}  {name}\n", HEXLOWER.encode(&sum.finalize()))
 }
 
 struct Packer {

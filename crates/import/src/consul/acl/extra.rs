@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use remora_text::lists::and_more;
+
 use super::super::items::{Item, Kind, Present};
 
 /// Returns Remora's items that match none of those to copy.
@@ -67,8 +69,5 @@ pub(super) fn label_with_holders(item: &Item, items: &[Item]) -> Option<String> 
     }
     let mut holders = items.iter().filter(|holder| holder.links(item));
     let label = format!("{}, linked by {}", item.label(), holders.next()?.label());
-    Some(match holders.count() {
-        0 => label,
-        more => format!("{label} and {more} more"),
-    })
+    Some(and_more(label, holders.count()))
 }

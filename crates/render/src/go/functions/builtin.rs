@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+
 use remora_go::quote::is_printable;
 
 use super::{Arguments, Function, function};
@@ -174,13 +176,7 @@ fn js(text: &str) -> String {
 
 /// Writes text as a value in the query of a URL.
 fn url_query(text: &[u8]) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.iter().copied() {
-        match byte {
-            b' ' => out.push('+'),
-            b if b.is_ascii_alphanumeric() || b"-_.~".contains(&b) => out.push(char::from(b)),
-            b => out.push_str(&format!("%{b:02X}")),
-        }
-    }
-    out
+    const RESERVED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    percent_encode(text, RESERVED).to_string().replace("%20", "+")
 }

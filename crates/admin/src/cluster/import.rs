@@ -14,10 +14,11 @@ use remora_http::pieces;
 use remora_model::limits;
 use remora_state::{Command, CommandRejected, ImportRejected};
 
-use super::cluster::acl::enable_acls;
-use super::cluster::{ApiError, Result};
-use super::snapshot::{Limiter, admit, upload_failure};
-use super::{AdminState, JSON, build_response};
+use super::acl::enable_acls;
+use crate::error::{ApiError, Result};
+use crate::parts::AdminState;
+use crate::response::{JSON, build_response};
+use crate::snapshot::{Limiter, admit, upload_failure};
 
 /// Imports the data in the body, either completely or not at all.
 pub async fn etcd(

@@ -1,16 +1,33 @@
 //! Refers an operator from an edge or relay to a server that is alive.
 
 use axum::body::Body;
+use axum::middleware::Next;
 use axum::response::Response;
+use http::{Request, StatusCode};
 
 use remora_admin_api::{REFERRAL_HEADER, Referral};
 use remora_cluster::Cluster;
 
+use super::parts::AdminState;
+
 const NO_SERVER: &str = "this request needs a server, and this agent reaches none: start the \
                          servers, or check the network; `remora status` shows the cause\n";
 
+/// Adds a live server to the response of an agent that is none.
+pub(super) async fn refer_to_server(
+    parts: AdminState,
+    request: Request<Body>,
+    next: Next,
+) -> Response {
+    let mut response = next.run(request).await;
+    if response.status() == StatusCode::MISDIRECTED_REQUEST {
+        add(&parts.cluster, &mut response).await;
+    }
+    response
+}
+
 /// Adds a referral to the response, or reports in its body that no server is alive.
-pub(super) async fn add(cluster: &Cluster, response: &mut Response) {
+async fn add(cluster: &Cluster, response: &mut Response) {
     let unreachable = cluster.silent().await;
     let state = cluster.snapshot();
     let alive = state.servers().filter(|server| !unreachable.contains(&server.id));
