@@ -46,7 +46,8 @@ def locate(line: int) -> str:
 
 
 def adapt(text: str, namespace: Namespace) -> str:
-    """Replaces the image and the namespace. In the local cluster's `default` namespace, nothing changes."""
+    """Replaces the image and the namespace. The cluster has one image, which also stands in for the previous release."""
+    text = re.sub(r"^old=\S+", f"old={LOCAL_IMAGE.rpartition(':')[2]}", text, flags=re.MULTILINE)
     for printed, actual in zip(LOCAL_IMAGE.split(":"), namespace.cluster.image.rsplit(":", 1)):
         text = text.replace(printed, actual)
     text = text.replace("team-a", namespace.apps_name()).replace("team-b", second_team(namespace))
