@@ -22,6 +22,8 @@ const KEY_CHANGE: u64 = 256;
 /// and is removed from a copy of its tables. Twice their size would refuse restores that peak at 69 % of
 /// the memory.
 const REMOVAL_PERCENT: u64 = 125;
+/// The most that this takes for one row. Neither its change nor the copy repeats its contents.
+const MAX_ROW_REMOVAL: u64 = 2048;
 
 /// What the restore or import of a backup takes on each server, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,10 +50,29 @@ impl State {
         self.usage().live().saturating_sub(key_rows)
     }
 
+    /// Returns how many rows other than keys a restore removes, at most. ACLs and users are only overwritten
+    /// if the backup has them too.
+    fn removed_rows(&self, backup: &State) -> u64 {
+        let catalog = &self.catalog;
+        let rows = catalog.nodes.len()
+            + catalog.instances.len()
+            + catalog.checks.len()
+            + self.queries.rows.len()
+            + self.leases.len()
+            + self.sessions.rows.len()
+            + backup.acl.changes_since(&self.acl).count()
+            + backup.accounts.changes_since(&self.accounts).count();
+        rows as u64
+    }
+
     /// Returns the cost of a backup that has arrived in a file of `file_len` bytes. Visits all its keys.
     pub fn restore_cost(&self, backup: &State, file_len: u64) -> RestoreCost {
         let other_rows = backup.size_without_key_rows();
-        let changes = other_rows + self.size_without_key_rows() * REMOVAL_PERCENT / 100;
+        let current = self.size_without_key_rows();
+        let removal =
+            (current * REMOVAL_PERCENT / 100).min(self.removed_rows(backup) * MAX_ROW_REMOVAL);
+        // The indexes of large rows, such as that of tags, are copied even if no new rows follow.
+        let changes = (other_rows + removal).max(current);
         let mut cost = RestoreCost { data: other_rows, file: other_rows, changes, log: 0 };
         let mut deletions = self.keys.len() as u64;
         for (key, row) in backup.keys.iter() {
