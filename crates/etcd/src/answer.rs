@@ -5,7 +5,7 @@ use http::Response;
 use prost::Message;
 use serde::Serialize;
 
-use remora_http::reserve_response;
+use remora_http::{in_turn, reserve_response};
 use remora_lifecycle::memory::Reservation;
 
 use super::error::Result;
@@ -28,8 +28,8 @@ impl<A> From<A> for Answer<A> {
 }
 
 impl<A: Message + Serialize> Answer<A> {
-    pub(super) fn into_json(self) -> Result<Response<Body>> {
-        gateway_response::single(&self.message, self.is_read)
+    pub(super) async fn into_json(self) -> Result<Response<Body>> {
+        in_turn(|| gateway_response::single(&self.message, self.is_read)).await
     }
 
     pub(super) fn into_grpc(self) -> Result<Response<Body>> {

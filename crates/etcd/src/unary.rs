@@ -117,7 +117,7 @@ where
         Encoded::Json(body) => {
             let request = json::read(body, ctx.frontend.config.message_limit())?;
             let response = handler(ctx, request);
-            Ok(response.map(|answer| answer?.into_json()).boxed())
+            Ok(response.and_then(Answer::into_json).boxed())
         }
     }
 }

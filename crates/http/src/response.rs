@@ -15,7 +15,7 @@
 //! # When memory is short
 //!
 //! A large response to a read takes its memory from those budgets before it is built, and is refused
-//! if there is none. See the `encoder` module.
+//! if there is none. See the `encoder` and `turns` modules.
 //!
 //! The `Refusal` of the request's route decides what happens to a response that does not fit:
 //!
@@ -59,6 +59,7 @@ mod budget;
 pub(crate) mod encoder;
 mod large_events;
 pub(crate) mod prefetch;
+pub(crate) mod turns;
 
 use std::pin::Pin;
 use std::sync::LazyLock;
@@ -87,6 +88,9 @@ use large_events::LargeEvent;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 const REFUSAL: &str = "too many large responses are being sent by this agent: try again";
+
+/// The bytes that a request may allocate for its response without a reservation.
+const UNRESERVED: usize = 1024 * 1024;
 
 /// The budget for frames above `limits::RESPONSE_SMALL`, up to `limits::RESPONSE_MEDIUM`.
 static MEDIUM: LazyLock<ResponseBudget> =

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use remora_http::in_turn;
 use remora_lifecycle::memory::{self, Reservation, WAITER};
 use remora_model::Index;
 
@@ -108,8 +109,13 @@ async fn read_entry(
     let rights =
         (options.index > 0).then(|| RightsWatch::new(&frontend.cluster, &call.requester.caller));
     let (state, mut known_leader) = super::fresh(&frontend.cluster, class, options).await?;
-    let mut evaluated = frontend.cache.current(&entry, &state)?;
-    drop(state);
+    // A request that waits for its turn must not keep an old state in memory.
+    let mut state = Some(state);
+    let evaluate = || match state.take() {
+        Some(state) => frontend.cache.current(&entry, &state),
+        None => frontend.cache.newest(&entry),
+    };
+    let mut evaluated = in_turn(evaluate).await?;
     if let Some(mut rights) = rights
         && evaluated.mark.index <= options.index
     {

@@ -7,10 +7,7 @@ use remora_lifecycle::block_in_place;
 use remora_lifecycle::memory::{self, Class, Reservation};
 use remora_model::limits;
 
-use super::{LARGE, MEDIUM, REFUSAL, budget_of, max_response_size};
-
-/// The bytes that a thread may allocate for a response without a reservation.
-const UNRESERVED: usize = 1024 * 1024;
+use super::{LARGE, MEDIUM, REFUSAL, UNRESERVED, budget_of, max_response_size, turns};
 
 /// Why the response to a read is not built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -74,6 +71,9 @@ pub fn encode_read(encode: impl Fn(&mut BodyWriter)) -> Result<Vec<u8>, NoMemory
 fn encode_read_within(max: usize, encode: Encode<'_>) -> Result<Vec<u8>, NoMemory> {
     if let Some(body) = encode_small(max.min(limits::RESPONSE_MEASURED), encode) {
         return Ok(body);
+    }
+    if !turns::try_take() {
+        return Err(NoMemory::Busy);
     }
     // A sidecar may have only one thread, which also sends its heartbeats.
     block_in_place(|| {
