@@ -69,7 +69,7 @@ fn the_backup_volume_holds_the_kept_backups_and_the_next_one() {
 fn a_sidecar_holds_the_catalog_of_as_many_pods_as_fill_the_quota() {
     let page = "docs/reference/capacity.md";
     let pods = size("limits.quota") / documented_size(page, "a sidecar and one service |");
-    let needed = pods * documented_size(page, "A sidecar needs **");
+    let needed = pods * documented_size(page, "a memory limit of **");
     assert!(needed <= size("sidecar.resources.limits.memory"), "{pods} pods need {needed} bytes");
 }
 

@@ -13,8 +13,9 @@ use remora_model::{Member, limits};
 use remora_telemetry::{Reading, Value};
 use remora_text::shell::remora_command;
 
+use super::diagnosis;
 use super::parts::AdminParts;
-use super::{diagnosis, status};
+use super::status;
 
 const INTERVAL: Duration = Duration::from_secs(3);
 /// Marks the node of a sync. Its TTL is long, so it reports even while all is well, and its silence is

@@ -15,12 +15,13 @@ use remora_state::{CheckRow, InstanceView, State};
 
 use super::agent_access::AgentAccess;
 use super::credentials::Reader;
+use super::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
 use super::error::Result;
 use super::health::{HealthChanges, has_left};
 use super::json::json;
 use super::parts::AdminState;
-use super::{problem_reports, status};
-use crate::diagnosis::{self, Catalog, FailingInstance, Failure, Service};
+use super::problem_reports;
+use super::status;
 
 pub async fn show(
     parts: AdminState,

@@ -182,7 +182,7 @@ mod tests {
             assert!(error.starts_with(expected), "{file}: {error}");
         }
         let error = keys(b"a: 1\nb: \xe9").expect_err("Latin-1").to_string();
-        assert!(error.starts_with("line 2 has a byte"), "{error}");
+        assert!(error.starts_with("line 2 is not text in UTF-8"), "{error}");
     }
 
     #[test]
