@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 
 use remora_cluster::Cluster;
+use remora_http::in_turn;
 use remora_lifecycle::block_in_place;
 use remora_lifecycle::memory::Cache;
 use remora_model::limits;
@@ -107,11 +108,22 @@ impl ResponseCache {
 
     /// Returns the response to a query in this state or a newer one.
     pub fn current(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>> {
-        let evaluated = self.get_or_evaluate(entry, state)?;
-        if let CachedBody::Refused(error) = evaluated.content {
-            return Err(error.into());
+        unless_refused(self.get_or_evaluate(entry, state)?)
+    }
+
+    /// Like [`ResponseCache::current`], but a large response waits for its turn, without the state.
+    pub async fn current_in_turn(
+        &self,
+        entry: &CacheEntry,
+        state: Arc<State>,
+    ) -> Result<Arc<QueryResult>> {
+        if let Some(cached) = entry.valid_response(&state)? {
+            self.0.hits.inc();
+            return unless_refused(cached);
         }
-        Ok(evaluated)
+        drop(state);
+        let _first = entry.turn.lock().await;
+        in_turn(|| self.newest(entry)).await
     }
 
     fn get_or_evaluate(&self, entry: &CacheEntry, state: &State) -> Result<Arc<QueryResult>> {
@@ -246,12 +258,19 @@ impl Shard {
     }
 }
 
+fn unless_refused(evaluated: Arc<QueryResult>) -> Result<Arc<QueryResult>> {
+    match evaluated.content {
+        CachedBody::Refused(error) => Err(error.into()),
+        _ => Ok(evaluated),
+    }
+}
+
 /// Evaluates a query for all waiters, whenever a topic that its response depends on changes.
 async fn drive(cache: ResponseCache, entry: Arc<CacheEntry>, mut watch: Watch) {
     loop {
         watch.changed().await;
         // Waiters that lost their permission get the error when they read the response.
-        let _ = cache.newest(&entry);
+        let _ = cache.current_in_turn(&entry, cache.0.cluster.snapshot()).await;
     }
 }
 

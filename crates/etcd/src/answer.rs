@@ -5,7 +5,7 @@ use http::Response;
 use prost::Message;
 use serde::Serialize;
 
-use remora_http::{in_turn, reserve_response};
+use remora_http::{in_turn_with_rows, reserve_response};
 use remora_lifecycle::memory::Reservation;
 
 use super::error::Result;
@@ -29,7 +29,8 @@ impl<A> From<A> for Answer<A> {
 
 impl<A: Message + Serialize> Answer<A> {
     pub(super) async fn into_json(self) -> Result<Response<Body>> {
-        in_turn(|| gateway_response::single(&self.message, self.is_read)).await
+        let encode = || gateway_response::single(&self.message, self.is_read);
+        in_turn_with_rows(self._memory.as_ref(), encode).await
     }
 
     pub(super) fn into_grpc(self) -> Result<Response<Body>> {

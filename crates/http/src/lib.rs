@@ -50,7 +50,7 @@ pub use response::encoder::{
     BodyWriter, NoMemory, encode_body, encode_read, reserve_copies, reserve_response, reserve_rows,
 };
 pub use response::prefetch::{Charge, OverBudget, prefetch};
-pub use response::turns::in_turn;
+pub use response::turns::{has_missed_turn, in_turn, in_turn_with_rows};
 pub use response::{max_response_size, spare_response_size};
 pub use routes::{Refusal, RequestKind, RouteRules, Routes};
 pub use server::{Limits, serve};

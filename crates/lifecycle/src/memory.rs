@@ -299,10 +299,9 @@ impl MemoryBudget {
         self.stays_below(Pressure::Full, bytes + self.totals.pending.load(Relaxed))
     }
 
-    /// Returns about the most for which [`MemoryBudget::has_room_for`] holds.
+    /// Returns about the most for which [`MemoryBudget::has_room_for`] holds. That takes milliseconds.
     pub fn room(&self) -> usize {
-        self.sample();
-        let taken = self.resident() + self.totals.pending.load(Relaxed);
+        let taken = self.sample_exactly() + self.totals.pending.load(Relaxed);
         shares::PRESSURE_FULL.of(self.limit()).saturating_sub(taken)
     }
 

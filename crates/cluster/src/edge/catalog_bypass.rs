@@ -105,8 +105,8 @@ impl CatalogBypass {
         has_base && main.supports(Feature::CatalogFeed)
     }
 
-    /// Returns the memory that a snapshot may take. The main stream may need as much for the catalog of
-    /// its own snapshot. If the keys of that no longer fit, it drops the old ones first.
+    /// Returns the memory that a snapshot may take. The main stream may need as much for its own copy of
+    /// the catalog. If it then lacks the room for the new keys, it drops the old ones first.
     fn snapshot_room(&self) -> u64 {
         self.applier.options.max_state.min(memory::budget().room() as u64 / 2)
     }
@@ -117,7 +117,8 @@ impl CatalogBypass {
     }
 
     async fn follow(&mut self, source: SocketAddr, anew: bool) -> Result<!, SourceError> {
-        let max_state = Some(self.snapshot_room());
+        let max_state =
+            Some(if anew { self.snapshot_room() } else { self.applier.options.max_state });
         let CatalogBypass { sources, applier, status_board } = self;
         if !anew && !applier.state().is_bootstrapped() {
             applier.share_catalog(&sources.replica.snapshot());

@@ -430,6 +430,10 @@ impl StreamApplier {
             self.options.must_drop_keys = true;
             return Err(StreamError::NoRoomForBoth);
         }
+        // The main stream may have used the room that a bypass has found at its start.
+        if self.options.is_bypass && !memory::budget().has_room_for(chunk.len()) {
+            return Err(StreamError::TooLarge);
+        }
         decoder.push(chunk)?;
         if missing_bytes > 0 {
             self.arriving = Some(PartialSnapshot { decoder, missing_bytes, view });

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use remora_http::in_turn;
 use remora_lifecycle::memory::{self, Reservation, WAITER};
 use remora_model::Index;
 
@@ -109,13 +108,7 @@ async fn read_entry(
     let rights =
         (options.index > 0).then(|| RightsWatch::new(&frontend.cluster, &call.requester.caller));
     let (state, mut known_leader) = super::fresh(&frontend.cluster, class, options).await?;
-    // A request that waits for its turn must not keep an old state in memory.
-    let mut state = Some(state);
-    let evaluate = || match state.take() {
-        Some(state) => frontend.cache.current(&entry, &state),
-        None => frontend.cache.newest(&entry),
-    };
-    let mut evaluated = in_turn(evaluate).await?;
+    let mut evaluated = frontend.cache.current_in_turn(&entry, state).await?;
     if let Some(mut rights) = rights
         && evaluated.mark.index <= options.index
     {
@@ -128,7 +121,7 @@ async fn read_entry(
             () = super::until_caught_up(&frontend.cluster, seen.mark, options) => {}
         }
         cache_hit = false;
-        evaluated = frontend.cache.newest(&entry)?;
+        evaluated = frontend.cache.current_in_turn(&entry, frontend.cluster.snapshot()).await?;
         known_leader = frontend.cluster.cluster_status().leader.is_some();
     }
     call.hide(evaluated.hidden);

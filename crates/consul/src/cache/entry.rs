@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use remora_http::{NoMemory, max_response_size};
+use remora_http::{NoMemory, has_missed_turn, max_response_size};
 use remora_model::Index;
 use remora_state::{State, Topic};
 
@@ -72,6 +72,8 @@ pub struct CacheEntry {
     latest: Mutex<Latest>,
     /// Held during an evaluation, so that concurrent callers share one.
     evaluating: Mutex<()>,
+    /// Held by the one request that may wait for a turn to evaluate. Equal requests wait for its result.
+    pub(super) turn: tokio::sync::Mutex<()>,
     versions: watch::Sender<ResponseVersion>,
     waiters: Mutex<Waiters>,
     /// Set when the entry is used, and cleared when it is considered for eviction.
@@ -121,6 +123,7 @@ impl CacheEntry {
             query,
             latest: Mutex::default(),
             evaluating: Mutex::new(()),
+            turn: tokio::sync::Mutex::new(()),
             versions: watch::Sender::new(ResponseVersion::NONE),
             waiters: Mutex::default(),
             used: AtomicBool::new(true),
@@ -200,6 +203,10 @@ impl CacheEntry {
                 Ok((self.query.answer(&acl_filter)?, self.query.signal(&acl_filter)?))
             })
             .inspect_err(|_| self.deny(state))?;
+        // The evaluation will be repeated, so the waiters must not take this for a change.
+        if has_missed_turn() {
+            return Err(NoMemory::Busy.into());
+        }
         // A refusal hides the rows, so any new index may mean that they have changed.
         let signal = if matches!(content, CachedBody::Refused(_)) { mark.index } else { signal };
         let digest = digest(&content) ^ signal;

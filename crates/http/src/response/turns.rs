@@ -1,4 +1,4 @@
-//! Makes large responses wait for their turn, so that building them never occupies all worker threads.
+//! Makes large JSON responses about keys and the catalog wait for their turn.
 //!
 //! A worker cannot be interrupted. If each one encoded large responses in a row, heartbeats would be
 //! late, and so would the responses that are being sent, whose clients would then count as slow.
@@ -11,15 +11,16 @@ use std::sync::LazyLock;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use remora_lifecycle::memory::{self, Class};
+use remora_lifecycle::memory::{self, Class, Reservation};
 
 use super::UNRESERVED;
 
-/// One of the responses is built beside the workers (`block_in_place`), so two of those stay free.
+/// Fewer than the workers, unless there is only one. `block_in_place` moves one response to a further
+/// thread in any case.
 static TURNS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(memory::budget().worker_threads().max(2) - 1));
 
-/// A caller may keep what it has built without a reservation while it waits, so few may wait.
+/// Bounds the waiting callers that keep rows in memory. Up to [`UNRESERVED`] bytes of those count nowhere.
 static PLACES: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(Class::LargeResponses.pool().max() / UNRESERVED));
 
@@ -34,17 +35,35 @@ tokio::task_local! {
     static TURN: RefCell<Turn>;
 }
 
-/// Returns what `build` returns, which is called a second time if its response is large and has had to
-/// wait. If too many wait, its encoder fails for lack of memory.
-pub async fn in_turn<T>(mut build: impl FnMut() -> T) -> T {
-    let attempt = || (build(), TURN.with(|turn| matches!(*turn.borrow(), Turn::Missed)));
+/// Calls `build`. If its response is large and all turns are taken, waits for one and calls it again.
+/// The caller must keep nothing large in memory meanwhile.
+pub async fn in_turn<T>(build: impl FnMut() -> T) -> T {
+    in_turn_if(|| Some(()), build).await
+}
+
+/// Like [`in_turn`], for a caller that keeps the rows of its response, with their reservation if they need
+/// one. If the waiting callers would hold too much, `build` gets [`crate::NoMemory::Busy`] for good.
+pub async fn in_turn_with_rows<T>(rows: Option<&Reservation>, build: impl FnMut() -> T) -> T {
+    // Rows share their pool with the medium responses, which large ones must not keep out.
+    let pool = Class::MediumResponses.pool();
+    let leaves_room = || rows.is_none() || pool.used() <= pool.allowance() / 2;
+    in_turn_if(|| PLACES.try_acquire().ok().filter(|_| leaves_room()), build).await
+}
+
+async fn in_turn_if<T, P>(admit: impl FnOnce() -> Option<P>, mut build: impl FnMut() -> T) -> T {
+    let attempt = || (build(), has_missed_turn());
     let _place = match TURN.sync_scope(RefCell::new(Turn::NotNeeded), attempt) {
-        (_, true) if let Ok(place) = PLACES.try_acquire() => place,
+        (_, true) if let Some(place) = admit() => place,
         (result, _) => return result,
     };
     // The semaphore is never closed.
     let _turn = TURNS.acquire().await;
     build()
+}
+
+/// Returns whether the response in the making has failed only because all turns are taken.
+pub fn has_missed_turn() -> bool {
+    TURN.try_with(|turn| matches!(*turn.borrow(), Turn::Missed)).unwrap_or(false)
 }
 
 /// Returns whether a large response may be built now. A caller that cannot wait always may.
@@ -72,7 +91,7 @@ mod tests {
 
     async fn read(len: usize) -> Result<usize, NoMemory> {
         let content = vec![7; len];
-        in_turn(|| encode_read(|out| out.put(&content)).map(|body| body.len())).await
+        in_turn_with_rows(None, || encode_read(|out| out.put(&content)).map(|it| it.len())).await
     }
 
     #[tokio::test]
@@ -89,7 +108,10 @@ mod tests {
         let _places = all(&PLACES);
         assert_eq!(read(large).now_or_never(), Some(Err(NoMemory::Busy)));
         assert!(encode_read(|out| out.put(&vec![7; large])).is_ok());
+        let mut without_rows = pin!(in_turn(try_take));
+        assert!(poll!(&mut without_rows).is_pending());
         drop(others);
         assert_eq!(waiting.await, Ok(large));
+        assert!(without_rows.await);
     }
 }

@@ -50,8 +50,8 @@ impl State {
         self.usage().live().saturating_sub(key_rows)
     }
 
-    /// Returns how many rows other than keys a restore removes, at most. ACLs and users are only overwritten
-    /// if the backup has them too.
+    /// Returns an upper bound of the rows other than keys that a restore removes. It removes the whole
+    /// catalog, but of the ACLs and users only some of those that differ.
     fn removed_rows(&self, backup: &State) -> u64 {
         let catalog = &self.catalog;
         let rows = catalog.nodes.len()
