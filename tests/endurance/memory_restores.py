@@ -137,7 +137,9 @@ def check_restore_at_paused_server(cluster):
         restore = pool.submit(try_restore, idle, backup)
         wait_until("the staging has begun", lambda: restore.done() or idle.status()["applied"] > index + 1)
         busy.process.send_signal(signal.SIGCONT)
-        require(restore.result(), "the restore was refused")
+        # The servers are asked once more after the staging. If this one answers in time, it rightly refuses.
+        is_restored = restore.result()
+        cluster.remarks.append("restored" if is_restored else "refused")
 
         def waits():
             busy.require_running()
@@ -145,6 +147,9 @@ def check_restore_at_paused_server(cluster):
 
         wait_until("it waits", waits)
         idle.wait_writable()
+    if not is_restored:
+        require(count_rows(idle)[0] < expected, "a refused restore has written its keys")
+        wait_until("the restore fits without the clients", lambda: try_restore(idle, backup))
     wait_until("it has the keys", lambda: count_rows(busy.wait_ready())[0] == expected, 120)
 
 
