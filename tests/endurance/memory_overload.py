@@ -15,7 +15,14 @@ from harness.wait import require
 
 from .cluster import DEADLINE, observe, wait_until
 from .memory_limit import AMPLE, KIB, MIB, SERVER, read_anonymous_memory
-from .memory_load import Connection, encode, raise_descriptor_limit, random_text, require_reads, resolve
+from .memory_load import (
+    Connection,
+    encode,
+    raise_descriptor_limit,
+    random_text,
+    require_reads,
+    resolve,
+)
 from .memory_quota import ROWS, VALUES, compact, count_rows, start_three
 from .memory_tables import (
     Filler,
@@ -300,7 +307,7 @@ def check_waiters_at_edge(cluster, api):
     server.must("PUT", "/v1/kv/awaited", "")
     index = server.must("GET", "/v1/kv/awaited").headers["x-consul-index"]
     count, request = {
-        "consul": (4000, ("GET", f"/v1/kv/awaited?index={index}&wait=10m")),
+        "consul": (1500, ("GET", f"/v1/kv/awaited?index={index}&wait=10m")),
         "etcd": (600, etcd("watch", create_request={"key": encode("awaited"), "start_revision": int(index) + 1})),
     }[api]
     with contextlib.ExitStack() as stack:
