@@ -148,7 +148,7 @@ def check_restore_at_paused_server(cluster):
         wait_until("it waits", waits)
         idle.wait_writable()
     if not is_restored:
-        require(count_rows(idle)[0] < expected, "a refused restore has written its keys")
+        require(not count_rows(idle)[0], "a refused restore has written its keys")
         wait_until("the restore fits without the clients", lambda: try_restore(idle, backup))
     wait_until("it has the keys", lambda: count_rows(busy.wait_ready())[0] == expected, 120)
 
