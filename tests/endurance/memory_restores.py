@@ -143,7 +143,8 @@ def check_restore_at_paused_server(cluster):
 
         def waits():
             busy.require_running()
-            return "once it has fewer clients" in busy.log()
+            # A server refuses at less memory than it waits at.
+            return not is_restored or "once it has fewer clients" in busy.log()
 
         wait_until("it waits", waits)
         idle.wait_writable()
