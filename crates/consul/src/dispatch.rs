@@ -202,7 +202,7 @@ fn is_blocked(blocked: &[String], raw: &str) -> bool {
 
 /// Serves a client of the control socket. It has no token to forward, so an edge with policies
 /// replicates the requested keys for as long as the request takes, as it would for a template.
-async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
+async fn serve_host(call: ConsulRequest<'_>, mut body: Body) -> HttpResult {
     if placement(&call) == Placement::Holder(Subject::Keys) {
         let arrived = call.frontend.cluster.wait_for_keys().await;
         arrived.map_err(|error| call.failed_read(error.into()))?;
@@ -228,17 +228,23 @@ async fn serve_host(call: ConsulRequest<'_>, body: Body) -> HttpResult {
         })
     }));
     let deadline = tokio::time::Instant::now() + limits::LEADER_TIMEOUT;
-    while let Err(why) = ranges.iter().try_for_each(|range| cluster.snapshot().holds_range(range)) {
-        if !matches!(why, NotHeld::Pending(_)) {
-            return Err(ConsulError::new(StatusCode::FORBIDDEN, why.to_string()));
+    let holds = || ranges.iter().try_for_each(|range| cluster.snapshot().holds_range(range));
+    loop {
+        while let Err(why) = holds() {
+            if !matches!(why, NotHeld::Pending(_)) {
+                return Err(ConsulError::new(StatusCode::FORBIDDEN, why.to_string()));
+            }
+            timeout_at(deadline, keys.changed()).await.map_err(|_| why)?;
         }
-        timeout_at(deadline, keys.changed()).await.map_err(|_| why)?;
-    }
-    match serve_locally(call, body).await {
-        Err(failure) if failure.not_held => {
-            Err(ConsulError::new(StatusCode::FORBIDDEN, failure.text))
+        match serve_locally(call.clone(), std::mem::take(&mut body)).await {
+            // The keys were those of a request that had ended, and the edge has dropped them since. Only
+            // reads have ranges, so no body is lost.
+            Err(failure) if failure.not_held && holds().is_err() => {}
+            Err(failure) if failure.not_held => {
+                return Err(ConsulError::new(StatusCode::FORBIDDEN, failure.text));
+            }
+            result => return result,
         }
-        result => result,
     }
 }
 
